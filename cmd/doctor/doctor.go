@@ -127,7 +127,7 @@ func checks(r *Report) []check {
 		{"archive", "no WAL is known to be lost", archive, archiveUnchecked, nil, ofSource},
 		{"lag", lagWhat, lag, lagUnchecked, nil, ofSource},
 		{"replicas", "every shard has its replicas", replicas, nil, nil, ofSource},
-		{"damage", "no page is known to be unreadable", damage, historyUnchecked, nil, ofSource},
+		{"damage", "no page is known to be unreadable", damage, damageUnchecked, nil, ofSource},
 		{"duties", "no other background duty is failing, and no node warns", nodeWarnings, dutiesUnchecked, nil, ofSource},
 		{"leases", "the pages of all leases, and of this account's clones, are retained", leases, historyUnchecked, nil, ofSource},
 		{"mounts", "all mounts report and keep their limits, and no primary is still fetching its pages", mounts, nil, hasMounts, ofSource},

@@ -216,6 +216,7 @@ func TestNeitherFaultNorOK(t *testing.T) {
 			r.Status.Nodes[0].Health.Slots, r.Status.Nodes[0].Health.SlotsError = nil, "no pg_hba.conf entry"
 		}, "slots?"},
 		{"silent node", func(r *Report) { r.Status.Nodes[1].Health = nil }, "nodes? slots? disk? lag? duties? versions? clocks?"},
+		{"shards without a report of damage", func(r *Report) { r.Info.Branches[0].UninspectedShards = 3 }, "damage?"},
 		{"node not reached from here", func(r *Report) { r.Stores[1] = Store{Node: "node2", NodeError: "no route"} }, "object store?"},
 		{"older node", func(r *Report) { r.Stores[1].Examined = false }, "object store?"},
 		{"versioned bucket", func(r *Report) { r.Stores[0].Problems = []*pb.StoreProblem{{What: "versions", Warning: true}} }, "object store!"},

@@ -1,6 +1,7 @@
 package doctor
 
 import (
+	"fmt"
 	"slices"
 
 	pb "everpage/pageapi/pagepb/everpage/v1"
@@ -90,6 +91,21 @@ func historyUnchecked(r *Report) []string {
 		return []string{noHistory}
 	}
 	return nil
+}
+
+func damageUnchecked(r *Report) []string {
+	reasons := historyUnchecked(r)
+	for _, b := range r.Info.GetBranches() {
+		if b.UninspectedShards > 0 {
+			reasons = append(reasons, Uninspected(b.UninspectedShards))
+		}
+	}
+	return reasons
+}
+
+// Uninspected says that a report of damage leaves out some shards.
+func Uninspected(shards uint32) string {
+	return fmt.Sprintf("%d of the shards were not checked for damage: their nodes do not respond, or run an earlier release", shards)
 }
 
 func archiveUnchecked(r *Report) []string {

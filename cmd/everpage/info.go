@@ -80,7 +80,8 @@ type branchView struct {
 	Holes            []string          `json:"holes"`
 	Unproven         []string          `json:"unproven"`
 	Damaged          []damagedRelation `json:"damaged"`
-	Losses           []string          `json:"losses,omitempty"` // shards without a replica
+	Uninspected      uint32            `json:"uninspected_shards,omitempty"` // shards that Damaged does not cover
+	Losses           []string          `json:"losses,omitempty"`             // shards without a replica
 
 	DeletedHours uint32 `json:"deleted_in_hours,omitempty"`
 	Expired      bool   `json:"expired,omitempty"` // only its kept points can be read
@@ -138,6 +139,7 @@ func branchJSON(b *pb.BranchInfo) branchView {
 		Horizon:          pg.LSN(b.HorizonLsn),
 		Holes:            append([]string{}, b.Holes...),
 		Damaged:          damagedRelations(b.Damaged),
+		Uninspected:      b.UninspectedShards,
 		Unproven:         append([]string{}, b.Unproven...),
 	}
 	v.RestorePoints = []pointView{}
@@ -257,7 +259,7 @@ func printInfo(w io.Writer, v infoView, current string) error {
 		if err := columns(w, rows...); err != nil {
 			return err
 		}
-		if err := printDamaged(w, b.Damaged); err != nil {
+		if err := printDamaged(w, b.Damaged, b.Uninspected); err != nil {
 			return err
 		}
 		if err := printLost(w, b); err != nil {

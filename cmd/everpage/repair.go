@@ -6,6 +6,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"everpage/cmd/doctor"
 	"everpage/pageapi"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal/pg"
@@ -28,7 +29,11 @@ func damagedRelations(list []*pb.DamagedRelation) []damagedRelation {
 	return out
 }
 
-func printDamaged(w io.Writer, list []damagedRelation) error {
+// printDamaged prints the damaged relations, and says if the list does not cover some shards.
+func printDamaged(w io.Writer, list []damagedRelation, uninspected uint32) error {
+	if uninspected > 0 {
+		fmt.Fprintln(w, doctor.Uninspected(uninspected))
+	}
 	if len(list) == 0 {
 		return nil
 	}
@@ -67,23 +72,24 @@ now.`,
 				return pageapi.CallError(address, err)
 			}
 			v := struct {
-				From      pg.LSN            `json:"from_lsn"`
-				Relations []damagedRelation `json:"damaged"`
-				Unredone  []string          `json:"unredone"`
-			}{pg.LSN(r.FromLsn), damagedRelations(r.Relations), append([]string{}, r.Unredone...)}
+				From        pg.LSN            `json:"from_lsn"`
+				Relations   []damagedRelation `json:"damaged"`
+				Uninspected uint32            `json:"uninspected_shards,omitempty"`
+				Unredone    []string          `json:"unredone"`
+			}{pg.LSN(r.FromLsn), damagedRelations(r.Relations), r.UninspectedShards, append([]string{}, r.Unredone...)}
 			return g.print(cmd.OutOrStdout(), v, func(w io.Writer) error {
 				switch {
 				case v.From != 0 && dryRun:
 					fmt.Fprintf(w, "WAL would be ingested again from %s\n", v.From)
 				case v.From != 0:
 					fmt.Fprintf(w, g.hint("ingesting WAL again from %s; run \"everpage status\" to see the progress\n"), v.From)
-				case len(v.Relations)+len(v.Unredone) == 0:
+				case len(v.Relations)+len(v.Unredone) == 0 && v.Uninspected == 0:
 					fmt.Fprintln(w, "nothing is damaged")
 				}
 				for _, u := range v.Unredone {
 					fmt.Fprintln(w, u)
 				}
-				return printDamaged(w, v.Relations)
+				return printDamaged(w, v.Relations, v.Uninspected)
 			})
 		}),
 	}

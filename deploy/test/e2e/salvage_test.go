@@ -90,7 +90,18 @@ func everyNodeReportsAllDamage(t *testing.T) {
 					t.Errorf("%s on node%d does not name %s:\n%s", command, i+1, name, out)
 				}
 			}
+			if strings.Contains(out, "not checked for damage") {
+				t.Errorf("%s on node%d leaves out shards:\n%s", command, i+1, out)
+			}
 		}
+	}
+
+	nodes[2].Kill9()
+	for _, command := range [][]string{{"info"}, {"repair", "--dry-run"}} {
+		eventually(t, command[0]+" says that it leaves out the dead node's shards", func() (bool, string) {
+			r := nodes[0].Run(t.Context(), command...)
+			return strings.Contains(r.Stdout, "3 of the shards were not checked for damage"), r.Stdout + r.Stderr
+		})
 	}
 }
 

@@ -157,7 +157,7 @@ func (a *admin) Info(ctx context.Context, _ *pb.InfoRequest) (*pb.InfoResponse, 
 		a.n.backupInfo(ctx, b, info)
 		info.Losses = lossesOf(s.Line(b), progress)
 		if info.Alias != "" && !a.n.isBranch {
-			info.Damaged = a.n.clusterDamage(ctx, a.n.opt.Damage.Known(ctx), progress)
+			info.Damaged, info.UninspectedShards = a.n.clusterDamage(ctx, a.n.opt.Damage.Known(ctx), progress)
 		}
 		resp.Branches = append(resp.Branches, info)
 	}

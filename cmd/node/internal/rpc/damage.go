@@ -6,6 +6,7 @@ import (
 	"maps"
 	"slices"
 
+	"everpage/cluster/placement"
 	"everpage/cmd/node/internal/damage"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal/pg"
@@ -21,8 +22,8 @@ func (a *admin) Repair(ctx context.Context, r *pb.RepairRequest) (*pb.RepairResp
 	if err != nil {
 		return nil, adminError(err)
 	}
-	relations := a.n.clusterDamage(ctx, local, a.n.nodesProgress(ctx))
-	return &pb.RepairResponse{FromLsn: uint64(from), Relations: relations, Unredone: a.n.follow.Status().Unredone}, nil
+	relations, uninspected := a.n.clusterDamage(ctx, local, a.n.nodesProgress(ctx))
+	return &pb.RepairResponse{FromLsn: uint64(from), Relations: relations, UninspectedShards: uninspected, Unredone: a.n.follow.Status().Unredone}, nil
 }
 
 // ListDamage implements pb.NodeServiceServer.
@@ -31,16 +32,38 @@ func (s *nodeService) ListDamage(ctx context.Context, _ *pb.ListDamageRequest) (
 }
 
 // clusterDamage adds the damage that the responding nodes know to that of this node, since each inspects only its own
-// shards.
-func (n *Services) clusterDamage(ctx context.Context, local []damage.Relation, responding map[string]*pb.NodeProgress) []*pb.DamagedRelation {
-	all := damagedToWire(local)
+// shards. It also counts the shards that no report covers.
+func (n *Services) clusterDamage(
+	ctx context.Context, local []damage.Relation, responding map[string]*pb.NodeProgress,
+) (all []*pb.DamagedRelation, uninspected uint32) {
+	all = damagedToWire(local)
 	others := n.peers.Damage(ctx, n.cluster, responding)
 	for _, id := range slices.Sorted(maps.Keys(others)) {
 		for _, r := range others[id] {
 			all = withDamage(all, r)
 		}
 	}
-	return all
+	reported := func(id string) bool {
+		_, answered := others[id]
+		return answered || id == n.cluster.ID()
+	}
+	return all, uninspectedShards(n.cluster.State().Layout(), reported)
+}
+
+// uninspectedShards counts the shards with pages of which no complete replica has reported.
+func uninspectedShards(layout *placement.Layout, reported func(node string) bool) uint32 {
+	uninspected := map[placement.Shard]bool{}
+	for shard, a := range layout.Shards {
+		if !slices.ContainsFunc(a.Serving(), reported) {
+			uninspected[placement.Shard(shard)] = true
+		}
+	}
+	for _, o := range layout.Chunks {
+		if !slices.ContainsFunc(o.Serving(), reported) {
+			uninspected[placement.ShardOf(o.Chunk, uint32(len(layout.Shards)))] = true
+		}
+	}
+	return uint32(len(uninspected))
 }
 
 // withDamage adds another node's report of a relation to a list. Replicas report the same pages, so the counts cannot

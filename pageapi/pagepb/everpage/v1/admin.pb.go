@@ -3137,12 +3137,13 @@ func (x *RepairRequest) GetDryRun() bool {
 }
 
 type RepairResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	FromLsn       uint64                 `protobuf:"varint,1,opt,name=from_lsn,json=fromLsn,proto3" json:"from_lsn,omitempty"` // where ingest restarts; 0: not needed
-	Relations     []*DamagedRelation     `protobuf:"bytes,2,rep,name=relations,proto3" json:"relations,omitempty"`             // relations with unreadable pages
-	Unredone      []string               `protobuf:"bytes,3,rep,name=unredone,proto3" json:"unredone,omitempty"`               // records that this release cannot redo either
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state             protoimpl.MessageState `protogen:"open.v1"`
+	FromLsn           uint64                 `protobuf:"varint,1,opt,name=from_lsn,json=fromLsn,proto3" json:"from_lsn,omitempty"`                               // where ingest restarts; 0: not needed
+	Relations         []*DamagedRelation     `protobuf:"bytes,2,rep,name=relations,proto3" json:"relations,omitempty"`                                           // relations with unreadable pages
+	Unredone          []string               `protobuf:"bytes,3,rep,name=unredone,proto3" json:"unredone,omitempty"`                                             // records that this release cannot redo either
+	UninspectedShards uint32                 `protobuf:"varint,4,opt,name=uninspected_shards,json=uninspectedShards,proto3" json:"uninspected_shards,omitempty"` // shards that relations does not cover, because none of their replicas has reported
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *RepairResponse) Reset() {
@@ -3194,6 +3195,13 @@ func (x *RepairResponse) GetUnredone() []string {
 		return x.Unredone
 	}
 	return nil
+}
+
+func (x *RepairResponse) GetUninspectedShards() uint32 {
+	if x != nil {
+		return x.UninspectedShards
+	}
+	return 0
 }
 
 // DamagedRelation is a relation fork with unreadable pages.
@@ -3585,21 +3593,22 @@ type BranchInfo struct {
 	BackupLagSeconds  float64                `protobuf:"fixed64,15,opt,name=backup_lag_seconds,json=backupLagSeconds,proto3" json:"backup_lag_seconds,omitempty"` // age of the oldest commit whose pages are not backed up; 0: none
 	ArchiveLagBytes   uint64                 `protobuf:"varint,16,opt,name=archive_lag_bytes,json=archiveLagBytes,proto3" json:"archive_lag_bytes,omitempty"`
 	ArchiveLagSeconds float64                `protobuf:"fixed64,17,opt,name=archive_lag_seconds,json=archiveLagSeconds,proto3" json:"archive_lag_seconds,omitempty"`
-	BackedUp          bool                   `protobuf:"varint,18,opt,name=backed_up,json=backedUp,proto3" json:"backed_up,omitempty"`                     // an object store is configured; otherwise the lags are meaningless
-	StoreOldestLsn    uint64                 `protobuf:"varint,19,opt,name=store_oldest_lsn,json=storeOldestLsn,proto3" json:"store_oldest_lsn,omitempty"` // start of the range recoverable from the object store alone
-	StoreNewestLsn    uint64                 `protobuf:"varint,20,opt,name=store_newest_lsn,json=storeNewestLsn,proto3" json:"store_newest_lsn,omitempty"` // end of that range
-	LocalBytes        uint64                 `protobuf:"varint,21,opt,name=local_bytes,json=localBytes,proto3" json:"local_bytes,omitempty"`               // of the responding node
-	StoreBytes        uint64                 `protobuf:"varint,22,opt,name=store_bytes,json=storeBytes,proto3" json:"store_bytes,omitempty"`               // of the layers that recovery needs
-	Parent            uint32                 `protobuf:"varint,30,opt,name=parent,proto3" json:"parent,omitempty"`                                         // parent lineage; 0: it began with an import
-	ForkLsn           uint64                 `protobuf:"varint,31,opt,name=fork_lsn,json=forkLsn,proto3" json:"fork_lsn,omitempty"`                        // end of the history shared with the parent
-	LeftLsn           uint64                 `protobuf:"varint,32,opt,name=left_lsn,json=leftLsn,proto3" json:"left_lsn,omitempty"`                        // where main forked away from it; 0: it has not
-	Lost              []*LostCommit          `protobuf:"bytes,33,rep,name=lost,proto3" json:"lost,omitempty"`                                              // the first commits after left_lsn, which main lacks
-	LostCount         uint64                 `protobuf:"varint,34,opt,name=lost_count,json=lostCount,proto3" json:"lost_count,omitempty"`                  // total number of such commits
-	Damaged           []*DamagedRelation     `protobuf:"bytes,35,rep,name=damaged,proto3" json:"damaged,omitempty"`                                        // of main
-	DroppedHours      uint32                 `protobuf:"varint,36,opt,name=dropped_hours,json=droppedHours,proto3" json:"dropped_hours,omitempty"`         // hours of leader uptime until the deletion is final; 0: not deleted
-	RestorePoints     []*RestorePoint        `protobuf:"bytes,37,rep,name=restore_points,json=restorePoints,proto3" json:"restore_points,omitempty"`       // the newest restorable ones, oldest first
-	Expired           bool                   `protobuf:"varint,40,opt,name=expired,proto3" json:"expired,omitempty"`                                       // it has ended and left the retention period: only its pins are readable
-	Losses            []string               `protobuf:"bytes,41,rep,name=losses,proto3" json:"losses,omitempty"`                                          // shards of it, or of an ancestor, that have lost their last replica
+	BackedUp          bool                   `protobuf:"varint,18,opt,name=backed_up,json=backedUp,proto3" json:"backed_up,omitempty"`                            // an object store is configured; otherwise the lags are meaningless
+	StoreOldestLsn    uint64                 `protobuf:"varint,19,opt,name=store_oldest_lsn,json=storeOldestLsn,proto3" json:"store_oldest_lsn,omitempty"`        // start of the range recoverable from the object store alone
+	StoreNewestLsn    uint64                 `protobuf:"varint,20,opt,name=store_newest_lsn,json=storeNewestLsn,proto3" json:"store_newest_lsn,omitempty"`        // end of that range
+	LocalBytes        uint64                 `protobuf:"varint,21,opt,name=local_bytes,json=localBytes,proto3" json:"local_bytes,omitempty"`                      // of the responding node
+	StoreBytes        uint64                 `protobuf:"varint,22,opt,name=store_bytes,json=storeBytes,proto3" json:"store_bytes,omitempty"`                      // of the layers that recovery needs
+	Parent            uint32                 `protobuf:"varint,30,opt,name=parent,proto3" json:"parent,omitempty"`                                                // parent lineage; 0: it began with an import
+	ForkLsn           uint64                 `protobuf:"varint,31,opt,name=fork_lsn,json=forkLsn,proto3" json:"fork_lsn,omitempty"`                               // end of the history shared with the parent
+	LeftLsn           uint64                 `protobuf:"varint,32,opt,name=left_lsn,json=leftLsn,proto3" json:"left_lsn,omitempty"`                               // where main forked away from it; 0: it has not
+	Lost              []*LostCommit          `protobuf:"bytes,33,rep,name=lost,proto3" json:"lost,omitempty"`                                                     // the first commits after left_lsn, which main lacks
+	LostCount         uint64                 `protobuf:"varint,34,opt,name=lost_count,json=lostCount,proto3" json:"lost_count,omitempty"`                         // total number of such commits
+	Damaged           []*DamagedRelation     `protobuf:"bytes,35,rep,name=damaged,proto3" json:"damaged,omitempty"`                                               // of main
+	DroppedHours      uint32                 `protobuf:"varint,36,opt,name=dropped_hours,json=droppedHours,proto3" json:"dropped_hours,omitempty"`                // hours of leader uptime until the deletion is final; 0: not deleted
+	RestorePoints     []*RestorePoint        `protobuf:"bytes,37,rep,name=restore_points,json=restorePoints,proto3" json:"restore_points,omitempty"`              // the newest restorable ones, oldest first
+	Expired           bool                   `protobuf:"varint,40,opt,name=expired,proto3" json:"expired,omitempty"`                                              // it has ended and left the retention period: only its pins are readable
+	Losses            []string               `protobuf:"bytes,41,rep,name=losses,proto3" json:"losses,omitempty"`                                                 // shards of it, or of an ancestor, that have lost their last replica
+	UninspectedShards uint32                 `protobuf:"varint,42,opt,name=uninspected_shards,json=uninspectedShards,proto3" json:"uninspected_shards,omitempty"` // shards that damaged does not cover, because none of their replicas has reported
 	unknownFields     protoimpl.UnknownFields
 	sizeCache         protoimpl.SizeCache
 }
@@ -3856,6 +3865,13 @@ func (x *BranchInfo) GetLosses() []string {
 		return x.Losses
 	}
 	return nil
+}
+
+func (x *BranchInfo) GetUninspectedShards() uint32 {
+	if x != nil {
+		return x.UninspectedShards
+	}
+	return 0
 }
 
 type RestorePoint struct {
@@ -7258,11 +7274,12 @@ const file_everpage_v1_admin_proto_rawDesc = "" +
 	"\freplayed_lsn\x18\x04 \x01(\x04R\vreplayedLsn\x12%\n" +
 	"\x0esilent_seconds\x18\x05 \x01(\x01R\rsilentSeconds\"(\n" +
 	"\rRepairRequest\x12\x17\n" +
-	"\adry_run\x18\x01 \x01(\bR\x06dryRun\"\x83\x01\n" +
+	"\adry_run\x18\x01 \x01(\bR\x06dryRun\"\xb2\x01\n" +
 	"\x0eRepairResponse\x12\x19\n" +
 	"\bfrom_lsn\x18\x01 \x01(\x04R\afromLsn\x12:\n" +
 	"\trelations\x18\x02 \x03(\v2\x1c.everpage.v1.DamagedRelationR\trelations\x12\x1a\n" +
-	"\bunredone\x18\x03 \x03(\tR\bunredone\"\x84\x01\n" +
+	"\bunredone\x18\x03 \x03(\tR\bunredone\x12-\n" +
+	"\x12uninspected_shards\x18\x04 \x01(\rR\x11uninspectedShards\"\x84\x01\n" +
 	"\x0fDamagedRelation\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x14\n" +
@@ -7287,7 +7304,7 @@ const file_everpage_v1_admin_proto_rawDesc = "" +
 	"\afailure\x18\b \x01(\tR\afailure\">\n" +
 	"\x12ReportProofRequest\x12(\n" +
 	"\x05proof\x18\x01 \x01(\v2\x12.everpage.v1.ProofR\x05proof\"\x15\n" +
-	"\x13ReportProofResponse\"\xb0\t\n" +
+	"\x13ReportProofResponse\"\xdf\t\n" +
 	"\n" +
 	"BranchInfo\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\rR\x06number\x12\x14\n" +
@@ -7329,7 +7346,8 @@ const file_everpage_v1_admin_proto_rawDesc = "" +
 	"\rdropped_hours\x18$ \x01(\rR\fdroppedHours\x12@\n" +
 	"\x0erestore_points\x18% \x03(\v2\x19.everpage.v1.RestorePointR\rrestorePoints\x12\x18\n" +
 	"\aexpired\x18( \x01(\bR\aexpired\x12\x16\n" +
-	"\x06losses\x18) \x03(\tR\x06lossesB\x11\n" +
+	"\x06losses\x18) \x03(\tR\x06losses\x12-\n" +
+	"\x12uninspected_shards\x18* \x01(\rR\x11uninspectedShardsB\x11\n" +
 	"\x0f_oldest_time_usB\x11\n" +
 	"\x0f_newest_time_usJ\x04\b\x17\x10\x18R\x0fwal_store_bytes\"M\n" +
 	"\fRestorePoint\x12\x12\n" +
