@@ -84,6 +84,7 @@ const (
 	tolSPGist    = "SP-GiST metapage cache"
 	tolBloomInit = "bloom metapage of an unlogged table, which 16 and later do not log"
 	tolBeyond    = "SLRU bytes beyond the next id"
+	tolObsolete  = "obsolete SLRU segment that the primary has yet to delete"
 	tolMoved     = "tablespace in another place, as in a copied directory"
 	tolLeftover  = "files of a transaction that a crash ended before its WAL was written"
 	tolUnwritten = "pages of a transaction that a crash ended before its WAL was written"

@@ -87,6 +87,10 @@ func (f *final) slru(b stream.BackupFile, kind pg.File) error {
 	f.slrus[slruSegment{kind.SLRU, kind.Segment}] = true
 	pages, exists := f.sizes[kind.SLRU][kind.Segment]
 	name := f.control.Major.SLRUPath(kind.SLRU, kind.Segment)
+	if !exists && f.survivedTruncation(kind) {
+		f.rep.Tolerated[tolObsolete]++
+		return nil
+	}
 	if !exists {
 		f.differs(name, "only the primary has this segment")
 		return nil
@@ -120,6 +124,26 @@ func (f *final) slru(b stream.BackupFile, kind pg.File) error {
 		f.report.mismatch(Mismatch{LSN: f.at, Record: "final", Page: key.String(), Offset: at, Ours: firstBytes(ours, at), Theirs: firstBytes(theirs, at)})
 	}
 	return nil
+}
+
+// survivedTruncation reports whether the primary can still have a segment that its WAL has deleted. If the oldest
+// transaction ID to keep is the first of a page that does not exist yet, the primary logs the truncation, but then skips
+// it as an "apparent wraparound" (SimpleLruTruncate). The next truncation deletes those segments.
+func (f *final) survivedTruncation(file pg.File) bool {
+	var oldest pg.TransactionID
+	var perPage uint32
+	switch file.SLRU {
+	case pg.Xact:
+		oldest, perPage = f.control.Copy.OldestXID, pg.XactsPerPage
+	case pg.CommitTs:
+		oldest, perPage = f.control.Copy.OldestCommitTs, pg.CommitTsPerPage
+	default:
+		return false
+	}
+	if oldest < pg.FirstNormalXID || oldest%perPage != 0 {
+		return false
+	}
+	return redo.MayDeleteSegment(f.control.Major, file.SLRU, file.Segment, oldest/perPage)
 }
 
 // beyond reports whether the first difference in an SLRU page, and thus all later ones, concerns unassigned IDs.

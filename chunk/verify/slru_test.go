@@ -46,3 +46,35 @@ func TestLastTransactionsAreCompared(t *testing.T) {
 		}
 	}
 }
+
+// A primary can keep segments that its WAL deletes. Any other segment that only the primary has is a mismatch.
+func TestSegmentsOfASkippedTruncation(t *testing.T) {
+	const firstOfPage = 1985 * pg.CommitTsPerPage // in segment 0x3E
+	for _, c := range []struct {
+		name      string
+		slru      pg.SLRU
+		segment   uint32
+		oldest    pg.TransactionID
+		tolerated bool
+	}{
+		{"before the cutoff", pg.CommitTs, 0x3D, firstOfPage, true},
+		{"with the cutoff", pg.CommitTs, 0x3E, firstOfPage, false},
+		{"after the cutoff", pg.CommitTs, 0x3F, firstOfPage, false},
+		{"before a cutoff within a page", pg.CommitTs, 0x3D, firstOfPage + 1, false},
+		{"without commit timestamps", pg.CommitTs, 0x20000, 0, false},
+		{"of the commit log, before the cutoff", pg.Xact, 0, 33 * pg.XactsPerPage, true},
+		{"of the commit log, with the cutoff", pg.Xact, 1, 33 * pg.XactsPerPage, false},
+		{"of multixacts", pg.MultiXactOffsets, 0, 33 * pg.XactsPerPage, false},
+	} {
+		f := &final{report: &Report{Types: map[string]*TypeReport{}}, rep: &FinalReport{Tolerated: map[string]uint64{}}, slrus: map[slruSegment]bool{}}
+		f.control.Major = 16
+		f.control.Copy.OldestXID = c.oldest
+		f.control.Copy.OldestCommitTs = c.oldest
+		if err := f.slru(stream.BackupFile{}, pg.File{SLRU: c.slru, Segment: c.segment}); err != nil {
+			t.Fatal(err)
+		}
+		if f.report.OK() != c.tolerated {
+			t.Errorf("a segment %s that only the primary has: tolerated %t, want %t", c.name, f.report.OK(), c.tolerated)
+		}
+	}
+}
