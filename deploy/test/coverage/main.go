@@ -5,6 +5,9 @@
 // A journal outside the repository records each run. A run that passed is repeated only on a newer minor release. The
 // totals for each release are published in results.json, from which the coverage page is generated.
 //
+// The published totals also have "-runs 1" on each other minor release, and "-seed 1400017" and its counterparts on the
+// majors with nine rows, which wrap the commit timestamps around a third time.
+//
 // With the argument "newest" it does one run on each release that the package sources currently offer, and lists record
 // forms that it has not seen before.
 package main
