@@ -105,7 +105,8 @@ func damageUnchecked(r *Report) []string {
 
 // Uninspected says that a report of damage leaves out some shards.
 func Uninspected(shards uint32) string {
-	return fmt.Sprintf("%d of the shards were not checked for damage: their nodes do not respond, or run an earlier release", shards)
+	return fmt.Sprintf("%d of the shards were not fully checked for damage: their nodes do not respond, run an earlier release, "+
+		"failed to inspect them, or found too many damaged relations to list", shards)
 }
 
 func archiveUnchecked(r *Report) []string {

@@ -48,6 +48,15 @@ func newDamagedSource(t *testing.T, node *nodetest.Node) damagedSource {
 		d.logsFile: damagedBlock, file(`"user"."a ""b"`): 1, file(toast): 1,
 		file("scratch_pkey") + "_init": 0, file("pg_ts_config_map_index"): 1,
 	}
+	corruptBlocks(t, s, blocks)
+	attach(t, d.node, s)
+	caughtUp(t, d.node, s)
+	d.home = newCloneHome(t, d.node)
+	return d
+}
+
+// corruptBlocks restarts a server with a wrong checksum in one block of each of some files.
+func corruptBlocks(t *testing.T, s *pgtest.Server, blocks map[string]int64) {
 	noError(t, s.Stop(t.Context(), pgtest.Fast))
 	for name, block := range blocks {
 		f, err := os.OpenFile(filepath.Join(s.DataDir(), name), os.O_WRONLY, 0)
@@ -56,10 +65,6 @@ func newDamagedSource(t *testing.T, node *nodetest.Node) damagedSource {
 		noError(t, errors.Join(err, f.Close()))
 	}
 	noError(t, s.StartAgain(t.Context()))
-	attach(t, d.node, s)
-	caughtUp(t, d.node, s)
-	d.home = newCloneHome(t, d.node)
-	return d
 }
 
 func TestDamageCostsOnlyItsPages_Slow(t *testing.T) {
@@ -72,6 +77,32 @@ func TestDamageCostsOnlyItsPages_Slow(t *testing.T) {
 	t.Run("mount", d.mount)
 	t.Run("in place", d.inPlace)
 	t.Run("cluster", everyNodeReportsAllDamage)
+	t.Run("many relations", truncatedReportSaysSo)
+}
+
+// truncatedReportSaysSo damages more relations than a node lists. Only one of two nodes stores the shard, so the other one
+// depends on its report.
+func truncatedReportSaysSo(t *testing.T) {
+	s := pgtest.New(t, pgtest.Config{InitdbArgs: []string{"--data-checksums"}, Settings: primarySettings(map[string]string{"autovacuum": "off"})})
+	s.MustSQL(t, "postgres", `do $$ begin for i in 1..201 loop execute format('create table many_%s as select 1 i', i); end loop; end $$`)
+	files := mustQuery(t, s.URI("postgres"), "select string_agg(pg_relation_filepath(oid), ' ') from pg_class where relname ~ '^many_'")
+	blocks := map[string]int64{}
+	for file := range strings.FieldsSeq(files) {
+		blocks[file] = 0
+	}
+	corruptBlocks(t, s, blocks)
+
+	nodes := newCluster(t, 2, "--shards", "1", "--replicas", "1")
+	attach(t, nodes[0], s)
+	for _, node := range nodes {
+		caughtUp(t, node, s)
+		for _, command := range [][]string{{"info"}, {"repair", "--dry-run"}} {
+			out := node.Must(t, command...)
+			if strings.Count(out, "public.many_") != 200 || !strings.Contains(out, "1 of the shards were not fully checked for damage") {
+				t.Errorf("%s does not list 200 relations and say that there may be more:\n%s", command, out)
+			}
+		}
+	}
 }
 
 // everyNodeReportsAllDamage uses nodes that each store a third of the shards.
@@ -90,7 +121,7 @@ func everyNodeReportsAllDamage(t *testing.T) {
 					t.Errorf("%s on node%d does not name %s:\n%s", command, i+1, name, out)
 				}
 			}
-			if strings.Contains(out, "not checked for damage") {
+			if strings.Contains(out, "not fully checked for damage") {
 				t.Errorf("%s on node%d leaves out shards:\n%s", command, i+1, out)
 			}
 		}
@@ -100,7 +131,7 @@ func everyNodeReportsAllDamage(t *testing.T) {
 	for _, command := range [][]string{{"info"}, {"repair", "--dry-run"}} {
 		eventually(t, command[0]+" says that it leaves out the dead node's shards", func() (bool, string) {
 			r := nodes[0].Run(t.Context(), command...)
-			return strings.Contains(r.Stdout, "3 of the shards were not checked for damage"), r.Stdout + r.Stderr
+			return strings.Contains(r.Stdout, "3 of the shards were not fully checked for damage"), r.Stdout + r.Stderr
 		})
 	}
 }

@@ -54,13 +54,19 @@ func (r Relation) String() string {
 	return fmt.Sprintf("%s: %d pages cannot be read since %s: %s", name, r.Pages, r.Since, r.Reason)
 }
 
+// Report is the result of an inspection of this node's shards.
+type Report struct {
+	Relations []Relation
+	Partial   bool // the inspection failed or stopped at maxRelations, so other relations may be damaged too
+}
+
 // Inspector looks for damage from time to time.
 type Inspector struct {
 	opt Options
 
 	mu        sync.Mutex
 	inspected uint32 // the lineage that found describes; 0 before the first inspection
-	found     []Relation
+	found     Report
 }
 
 // New looks at nothing until it runs.
@@ -70,7 +76,7 @@ const (
 	lookEvery = 30 * time.Second
 	// lookShare bounds the part of its time that looking takes.
 	lookShare = 20
-	// maxRelations bounds the relations that are told.
+	// maxRelations limits the relations in a report.
 	maxRelations = 200
 	nameWait     = 10 * time.Second
 
@@ -92,9 +98,9 @@ func (i *Inspector) Run(ctx context.Context) error {
 		if i.opt.Cluster.IsLeader() {
 			_, err = i.Repair(ctx, false)
 		}
-		list, lookErr := i.Look(ctx)
+		report, lookErr := i.Look(ctx)
 		i.opt.Duties.Report(duty.Housekeeping, inspection, errors.Join(err, lookErr))
-		for _, r := range list {
+		for _, r := range report.Relations {
 			if told[r.RelFork] != r.Since {
 				told[r.RelFork] = r.Since
 				i.opt.Log.Warn("some pages of a relation cannot be read", "relation", r.Path, "name", r.Name, "pages", r.Pages, "since", r.Since, "reason", r.Reason)
@@ -104,16 +110,16 @@ func (i *Inspector) Run(ctx context.Context) error {
 	}
 }
 
-// Found is what the last look found.
-func (i *Inspector) Found() []Relation {
+// Found returns the report of the last inspection. The caller must not modify it.
+func (i *Inspector) Found() Report {
 	i.mu.Lock()
 	defer i.mu.Unlock()
-	return slices.Clone(i.found)
+	return i.found
 }
 
 // Known is like Found, but inspects the main lineage first if that has not happened since the node started. Otherwise
 // the empty list of a new or restarted node would pass for the absence of damage.
-func (i *Inspector) Known(ctx context.Context) []Relation {
+func (i *Inspector) Known(ctx context.Context) Report {
 	i.mu.Lock()
 	inspected := i.inspected
 	i.mu.Unlock()
@@ -125,31 +131,47 @@ func (i *Inspector) Known(ctx context.Context) []Relation {
 	return i.Found()
 }
 
-// Name is what the last look found out about a relation, "" if that is nothing. It asks nobody.
+// Name returns the name that the last inspection found for a relation, or "". It makes no request.
 func (i *Inspector) Name(fork pg.RelFork) string {
-	i.mu.Lock()
-	defer i.mu.Unlock()
-	if k := slices.IndexFunc(i.found, func(r Relation) bool { return r.RelFork == fork }); k >= 0 {
-		return i.found[k].Name
+	for _, r := range i.Found().Relations {
+		if r.RelFork == fork {
+			return r.Name
+		}
 	}
 	return ""
 }
 
-var errEnough = errors.New("enough")
-
-// Look lists the relations that can't be read whole at main's newest LSN.
-func (i *Inspector) Look(ctx context.Context) ([]Relation, error) {
+// Look lists the relations that have unreadable pages at main's newest LSN. With an error, it returns those found until then.
+func (i *Inspector) Look(ctx context.Context) (Report, error) {
 	branch := i.opt.Cluster.State().MainBranch()
 	p, ok := i.opt.Store.Progress(branch)
 	if !ok || p.Consistent == 0 {
-		return nil, nil
+		return Report{}, nil
 	}
+	report, err := collect(func(visit func(*chunk.DamagedError) error) error {
+		return i.opt.Store.DamagedPages(ctx, branch, p.Readable, visit)
+	})
+	i.name(ctx, pageapi.Position{Branch: branch, LSN: p.Readable}, report.Relations)
+	if ctx.Err() != nil {
+		return Report{Partial: true}, ctx.Err() // the previous report stays
+	}
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	i.inspected = branch
+	i.found = report
+	return report, err
+}
+
+var errTooMany = errors.New("too many damaged relations")
+
+// collect groups the damaged pages that scan visits by their relation forks.
+func collect(scan func(visit func(*chunk.DamagedError) error) error) (Report, error) {
 	byFork := map[pg.RelFork]*Relation{}
-	err := i.opt.Store.DamagedPages(ctx, branch, p.Readable, func(e *chunk.DamagedError) error {
+	err := scan(func(e *chunk.DamagedError) error {
 		r := byFork[e.Key.RelFork]
 		if r == nil {
 			if len(byFork) == maxRelations {
-				return errEnough
+				return errTooMany
 			}
 			r = &Relation{RelFork: e.Key.RelFork, Since: e.LSN, Reason: e.Reason}
 			byFork[e.Key.RelFork] = r
@@ -160,25 +182,17 @@ func (i *Inspector) Look(ctx context.Context) ([]Relation, error) {
 		}
 		return nil
 	})
-	if errors.Is(err, errEnough) {
-		err = nil
-	}
-	var list []Relation
+	report := Report{Partial: err != nil}
 	for _, r := range byFork {
-		list = append(list, *r)
+		report.Relations = append(report.Relations, *r)
 	}
-	slices.SortFunc(list, func(a, b Relation) int {
+	slices.SortFunc(report.Relations, func(a, b Relation) int {
 		return pg.PageKey{RelFork: a.RelFork}.Compare(pg.PageKey{RelFork: b.RelFork})
 	})
-	i.name(ctx, pageapi.Position{Branch: branch, LSN: p.Readable}, list)
-	if ctx.Err() != nil {
-		return nil, ctx.Err() // the list may be incomplete
+	if errors.Is(err, errTooMany) {
+		return report, nil
 	}
-	i.mu.Lock()
-	defer i.mu.Unlock()
-	i.inspected = branch
-	i.found = list
-	return slices.Clone(list), err
+	return report, err
 }
 
 // name fills in paths and names. Where the catalog can't be read the paths must do.

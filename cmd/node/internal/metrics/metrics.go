@@ -316,7 +316,7 @@ func (s *scrape) store(parts rpc.Options) {
 	s.counter("everpage_repaired_reads_total", float64(st.Repaired))
 	s.flag("everpage_write_failed", st.WriteErr != nil)
 	s.gauge("everpage_corrupt_shards", float64(parts.Store.CorruptCount()))
-	relations, pages := parts.Damage.Found(), 0
+	relations, pages := parts.Damage.Found().Relations, 0
 	for _, r := range relations {
 		pages += r.Pages
 	}

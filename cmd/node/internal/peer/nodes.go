@@ -157,11 +157,11 @@ func (p *Peers) Usage(ctx context.Context, c *cluster.Cluster) (out []map[placem
 const inspectionWait = 15 * time.Second
 
 // Damage asks the other nodes that have just responded for the damaged relations of their shards.
-func (p *Peers) Damage(ctx context.Context, c *cluster.Cluster, responding map[string]*pb.NodeProgress) map[string][]*pb.DamagedRelation {
+func (p *Peers) Damage(ctx context.Context, c *cluster.Cluster, responding map[string]*pb.NodeProgress) map[string]*pb.ListDamageResponse {
 	responds := func(id string) bool { return responding[id] != nil }
-	list := func(ctx context.Context, _ fsm.Node, node pb.NodeServiceClient) ([]*pb.DamagedRelation, bool) {
+	list := func(ctx context.Context, _ fsm.Node, node pb.NodeServiceClient) (*pb.ListDamageResponse, bool) {
 		r, err := node.ListDamage(ctx, &pb.ListDamageRequest{})
-		return r.GetRelations(), err == nil
+		return r, err == nil
 	}
 	return askWithin(ctx, inspectionWait, p, c, responds, list)
 }

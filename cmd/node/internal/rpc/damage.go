@@ -28,25 +28,25 @@ func (a *admin) Repair(ctx context.Context, r *pb.RepairRequest) (*pb.RepairResp
 
 // ListDamage implements pb.NodeServiceServer.
 func (s *nodeService) ListDamage(ctx context.Context, _ *pb.ListDamageRequest) (*pb.ListDamageResponse, error) {
-	return &pb.ListDamageResponse{Relations: damagedToWire(s.n.opt.Damage.Known(ctx))}, nil
+	report := s.n.opt.Damage.Known(ctx)
+	return &pb.ListDamageResponse{Relations: damagedToWire(report.Relations), Partial: report.Partial}, nil
 }
 
 // clusterDamage adds the damage that the responding nodes know to that of this node, since each inspects only its own
-// shards. It also counts the shards that no report covers.
+// shards. It also counts the shards that no complete report covers.
 func (n *Services) clusterDamage(
-	ctx context.Context, local []damage.Relation, responding map[string]*pb.NodeProgress,
+	ctx context.Context, local damage.Report, responding map[string]*pb.NodeProgress,
 ) (all []*pb.DamagedRelation, uninspected uint32) {
-	all = damagedToWire(local)
+	all = damagedToWire(local.Relations)
+	complete := map[string]bool{n.cluster.ID(): !local.Partial}
 	others := n.peers.Damage(ctx, n.cluster, responding)
 	for _, id := range slices.Sorted(maps.Keys(others)) {
-		for _, r := range others[id] {
+		for _, r := range others[id].Relations {
 			all = withDamage(all, r)
 		}
+		complete[id] = !others[id].Partial
 	}
-	reported := func(id string) bool {
-		_, answered := others[id]
-		return answered || id == n.cluster.ID()
-	}
+	reported := func(id string) bool { return complete[id] }
 	return all, uninspectedShards(n.cluster.State().Layout(), reported)
 }
 

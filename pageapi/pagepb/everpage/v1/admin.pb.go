@@ -3141,7 +3141,7 @@ type RepairResponse struct {
 	FromLsn           uint64                 `protobuf:"varint,1,opt,name=from_lsn,json=fromLsn,proto3" json:"from_lsn,omitempty"`                               // where ingest restarts; 0: not needed
 	Relations         []*DamagedRelation     `protobuf:"bytes,2,rep,name=relations,proto3" json:"relations,omitempty"`                                           // relations with unreadable pages
 	Unredone          []string               `protobuf:"bytes,3,rep,name=unredone,proto3" json:"unredone,omitempty"`                                             // records that this release cannot redo either
-	UninspectedShards uint32                 `protobuf:"varint,4,opt,name=uninspected_shards,json=uninspectedShards,proto3" json:"uninspected_shards,omitempty"` // shards that relations does not cover, because none of their replicas has reported
+	UninspectedShards uint32                 `protobuf:"varint,4,opt,name=uninspected_shards,json=uninspectedShards,proto3" json:"uninspected_shards,omitempty"` // shards that relations does not cover, because no replica has sent a complete report
 	unknownFields     protoimpl.UnknownFields
 	sizeCache         protoimpl.SizeCache
 }
@@ -3608,7 +3608,7 @@ type BranchInfo struct {
 	RestorePoints     []*RestorePoint        `protobuf:"bytes,37,rep,name=restore_points,json=restorePoints,proto3" json:"restore_points,omitempty"`              // the newest restorable ones, oldest first
 	Expired           bool                   `protobuf:"varint,40,opt,name=expired,proto3" json:"expired,omitempty"`                                              // it has ended and left the retention period: only its pins are readable
 	Losses            []string               `protobuf:"bytes,41,rep,name=losses,proto3" json:"losses,omitempty"`                                                 // shards of it, or of an ancestor, that have lost their last replica
-	UninspectedShards uint32                 `protobuf:"varint,42,opt,name=uninspected_shards,json=uninspectedShards,proto3" json:"uninspected_shards,omitempty"` // shards that damaged does not cover, because none of their replicas has reported
+	UninspectedShards uint32                 `protobuf:"varint,42,opt,name=uninspected_shards,json=uninspectedShards,proto3" json:"uninspected_shards,omitempty"` // shards that damaged does not cover, because no replica has sent a complete report
 	unknownFields     protoimpl.UnknownFields
 	sizeCache         protoimpl.SizeCache
 }

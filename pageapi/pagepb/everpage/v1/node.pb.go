@@ -1594,6 +1594,7 @@ func (*ListDamageRequest) Descriptor() ([]byte, []int) {
 type ListDamageResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Relations     []*DamagedRelation     `protobuf:"bytes,1,rep,name=relations,proto3" json:"relations,omitempty"` // of the main lineage
+	Partial       bool                   `protobuf:"varint,2,opt,name=partial,proto3" json:"partial,omitempty"`    // the inspection failed, or stopped at the limit of relations
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1633,6 +1634,13 @@ func (x *ListDamageResponse) GetRelations() []*DamagedRelation {
 		return x.Relations
 	}
 	return nil
+}
+
+func (x *ListDamageResponse) GetPartial() bool {
+	if x != nil {
+		return x.Partial
+	}
+	return false
 }
 
 type UsageRequest struct {
@@ -2219,9 +2227,10 @@ const file_everpage_v1_node_proto_rawDesc = "" +
 	"\rStoredVersion\x12\x10\n" +
 	"\x03lsn\x18\x01 \x01(\x04R\x03lsn\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\fR\x05value\"\x13\n" +
-	"\x11ListDamageRequest\"P\n" +
+	"\x11ListDamageRequest\"j\n" +
 	"\x12ListDamageResponse\x12:\n" +
-	"\trelations\x18\x01 \x03(\v2\x1c.everpage.v1.DamagedRelationR\trelations\"\x0e\n" +
+	"\trelations\x18\x01 \x03(\v2\x1c.everpage.v1.DamagedRelationR\trelations\x12\x18\n" +
+	"\apartial\x18\x02 \x01(\bR\apartial\"\x0e\n" +
 	"\fUsageRequest\"@\n" +
 	"\rUsageResponse\x12/\n" +
 	"\x06places\x18\x01 \x03(\v2\x17.everpage.v1.PlaceUsageR\x06places\"\xa8\x01\n" +
