@@ -1,7 +1,7 @@
 // Command compat checks that programs written for a release keep working: it compares the exported Go API, the protobuf
 // definitions, the command line, the JSON fields, the exit codes and the metrics of two source trees. Additions pass.
 //
-//	go run ./deploy/test/compat "$(deploy/test/package/before.sh --source 0.5)" .
+//	go run ./deploy/test/compat "$(deploy/test/package/before.sh --source 0.7)" .
 package main
 
 import (
