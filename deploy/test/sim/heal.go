@@ -171,7 +171,7 @@ func (s *source) checkHosts(last *simpg.Commit) error {
 	return nil
 }
 
-// startNewHistory is the remedy for a failover that has lost more than the retention covers.
+// startNewHistory is the remedy for a failover that has lost more than the current history covers.
 func (s *source) startNewHistory() error {
 	return s.w.admin(s.name, func(ctx context.Context, admin pb.AdminServiceClient) error {
 		_, err := admin.Attach(ctx, &pb.AttachRequest{Conninfo: s.primary().Conninfo(), NewHistory: true})

@@ -31,6 +31,7 @@ type ledger struct {
 	gapAllowed bool
 	healedAt   *simpg.Commit   // the last commit then
 	forks      []*simpg.Commit // after which the primary has failed over since
+	baseLost   bool            // one of those failovers has lost a commit that a base backup has
 }
 
 type entry struct {
@@ -186,10 +187,17 @@ func (l *ledger) fork(after *simpg.Commit) {
 	l.forks = append(l.forks, after)
 }
 
+func (l *ledger) loseBase() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.baseLost = true
+}
+
+// mayHaveForkedBelowHorizon reports whether a failover has gone back beyond the retention, or beyond a base backup.
 func (l *ledger) mayHaveForkedBelowHorizon() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return slices.ContainsFunc(l.forks, func(c *simpg.Commit) bool { return !c.Time.After(l.cutoff) })
+	return l.baseLost || slices.ContainsFunc(l.forks, func(c *simpg.Commit) bool { return !c.Time.After(l.cutoff) })
 }
 
 // healed records that a healed cluster has reached the commit last, and lists the commits that match. Unless a gap was
@@ -211,7 +219,8 @@ func (l *ledger) healed(last *simpg.Commit, listed func(*simpg.Commit) bool) {
 			l.byCommit[c].replicated = true
 		}
 	}
-	l.gapAllowed, l.healedAt, l.forks = false, last, nil
+	l.gapAllowed, l.healedAt = false, last
+	l.forks, l.baseLost = nil, false
 }
 
 // shortenRetention precedes a request, which may take effect even if it fails.

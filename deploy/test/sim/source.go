@@ -137,9 +137,14 @@ func (w *world) synchronous(a *arguments) {
 func (w *world) failover(a *arguments) {
 	s := a.source()
 	s.ledger.add(s.primary().Last())
+	base := s.primary().BackedUp()
 	w.must(s.primary().FailoverTo(s.servers.nextTimeline(), a.number(a.option("lost", "0"))))
-	s.ledger.fork(s.primary().Last())
-	w.log.Info("SIM failed over", "timeline", s.primary().Timeline(), "after", describe(s.primary().Last()))
+	after := s.primary().Last()
+	s.ledger.fork(after)
+	if base != nil && after.Number < base.Number {
+		s.ledger.loseBase()
+	}
+	w.log.Info("SIM failed over", "timeline", s.primary().Timeline(), "after", describe(after))
 }
 
 func (w *world) dropSlots(a *arguments) {

@@ -46,11 +46,19 @@ func (s *Server) writeBackupRecords() {
 	s.wakeSenders()
 }
 
+// BackedUp returns the last commit in the last base backup of the current timeline, or nil if there is no such backup.
+func (s *Server) BackedUp() *Commit {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.backedUp
+}
+
 func (c *session) baseBackup(label string) error {
 	var b backup
 	err := c.locked(func() error {
 		s := c.server
 		s.writeBackupRecords()
+		s.backedUp = s.last
 		b = backup{label: label, commit: s.last, control: s.control, end: s.backupEnd}
 		return nil
 	})

@@ -163,7 +163,7 @@ func (s *Server) FailoverTo(timeline pg.TimelineID, lost int) error {
 	s.endSessions()
 	clear(s.slots)
 	s.noteStart()
-	s.backupEnd = 0
+	s.backupEnd, s.backedUp = 0, nil
 
 	old := s.wal.history.Timeline
 	s.left[old] = s.snapshot()

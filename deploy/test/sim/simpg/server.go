@@ -49,7 +49,8 @@ type Server struct {
 	wal       walBuffer
 	oldest    pg.LSN // the WAL before it counts as removed
 	control   pg.ControlFile
-	backupEnd pg.LSN // of the last base backup on this timeline
+	backupEnd pg.LSN  // of the last base backup on this timeline
+	backedUp  *Commit // the state that it has; nil if none was sent
 	last      *Commit
 	origins   []string // as in Commit
 	ends      []pg.LSN
