@@ -3,8 +3,11 @@ package follow
 import (
 	"context"
 	"fmt"
+	"slices"
 	"time"
 
+	"everpage/cluster"
+	"everpage/cluster/placement"
 	"everpage/cmd/node/internal/duty"
 	"everpage/cmd/node/internal/survey"
 	"everpage/wal/pg"
@@ -14,7 +17,8 @@ import (
 
 // This file finds stranded lineages: a peer has more of them, but the WAL that this node needs next is gone. That
 // happens after a long absence, or when the disk was set back. One watcher covers all open spools, so it does not matter
-// whether the node streams from the primary or from peers, has missed failovers, or has no primary.
+// whether the node streams from the primary or from peers, has missed failovers, or has no primary. It also covers expired
+// lineages, which have no spool.
 
 const (
 	strandedEvery = 5 * time.Second
@@ -85,7 +89,35 @@ func (f *Follower) updateStalls(ctx context.Context, previous map[uint32]stall) 
 		}
 		stalls[branch] = now
 	}
+	s := f.cluster.State()
+	for _, b := range s.Branches {
+		if !f.needsExpiredWAL(s, b.Number) {
+			continue
+		}
+		now := stall{at: f.applied(b.Number)}
+		if len(f.askPeers(ctx, b.Number).ReadableUpTo(now.at+1)) > 0 {
+			now.checks = previous[b.Number].checks + 1
+		}
+		stalls[b.Number] = now
+	}
 	return stalls
+}
+
+// needsExpiredWAL reports whether a lineage has expired before this node reached its horizon, and the node cannot do
+// without the rest. Only pins of such a lineage are read, so there are two cases:
+//
+//   - A pin lies in the part that the node has missed.
+//   - The node lacks one of its shards. The layers of the others start at the horizon, and do not connect to its versions.
+func (f *Follower) needsExpiredWAL(s *cluster.State, branch uint32) bool {
+	p, here := f.store.Progress(branch)
+	spool, _ := f.spools.get(branch)
+	horizon := s.Horizon(branch)
+	if !here || spool != nil || !horizon.Expired || horizon.Applied <= p.Resume {
+		return false
+	}
+	missed := func(pin pg.LSN) bool { return pin > p.Readable }
+	incomplete := func(shard placement.Shard) bool { return !f.store.Coverage(branch, shard).Complete }
+	return slices.ContainsFunc(s.Pins(branch), missed) || slices.ContainsFunc(s.Owned(f.cluster.ID()), incomplete)
 }
 
 // unfedSpools lists the open spools that neither the primary nor the restore command is filling. They remain the
