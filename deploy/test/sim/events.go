@@ -55,7 +55,7 @@ var steps = map[string]func(*world, *arguments){
 	"wait":    (*world).wait,        // DURATION
 
 	"start":          eachMachine((*machine).start),        // NODES
-	"join":           eachMachine((*machine).join),         // NODES that are not members, with empty disks
+	"join":           eachMachine((*machine).enlarge),      // NODES that are not members, with empty disks
 	"snapshot":       eachMachine((*machine).takeSnapshot), // NODES
 	"snapshot-store": (*world).snapshotStore,
 	"await-store":    (*world).awaitStore, // OPERATION TEXT: until a request for a name with TEXT begins, or for a minute

@@ -7,7 +7,7 @@ import (
 	"strings"
 )
 
-// synchronous lets commits wait for one or two nodes. A healed cluster may have only its founders.
+// synchronous lets commits wait for one or two nodes. The founders of the cluster suffice for that.
 func (g *generator) synchronous(source string) {
 	var names []string
 	for i := range g.nodes {

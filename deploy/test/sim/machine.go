@@ -172,6 +172,12 @@ func (m *machine) join() {
 	}
 }
 
+// enlarge joins a node, and has heal replace it from then on.
+func (m *machine) enlarge() {
+	m.w.size = max(m.w.size, slices.Index(m.w.machines, m)+1)
+	m.join()
+}
+
 func (m *machine) stop() {
 	if m.current() == running {
 		m.process.cancel()
