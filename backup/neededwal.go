@@ -56,24 +56,36 @@ func (inv *Inventory) expiredWAL(ctx context.Context, s store.Store, w WAL, befo
 	}, before)
 }
 
-// hasExpired reports whether garbage collection would delete the WAL of a gap anyway. A store that was set back has such
-// a gap, after the expired WAL that came back. Absent WAL has no date, so a policy that keeps WAL may always need it.
+// hasExpired reports whether garbage collection would delete the WAL of a gap anyway, or would have while its history
+// was attached. A store that was set back has such a gap, after the expired WAL that came back. Absent WAL has no date,
+// so a policy that keeps WAL may always need it.
 func (inv *Inventory) hasExpired(w WAL, gap archive.Gap) bool {
 	needed := inv.neededWAL(w)(gap.Timeline)
+	if inv.root != nil && len(w.Branches) > 1 && !slices.Contains(w.Branches, inv.root.Main) {
+		formerly := inv.neededByTimeline(w, slices.Max(w.Branches), ^pg.LSN(0))
+		needed = max(needed, formerly[gap.Timeline])
+	}
 	return w.Keep == 0 && gap.End <= w.ID.SegmentSize.Floor(max(needed, 1)-1)
 }
 
 // neededWAL returns a function that tells from which LSN the WAL of each timeline is needed.
+func (inv *Inventory) neededWAL(w WAL) func(pg.TimelineID) pg.LSN {
+	if inv.root == nil || !slices.Contains(w.Branches, inv.root.Main) {
+		from := inv.neededByAll(w)
+		return func(pg.TimelineID) pg.LSN { return from }
+	}
+	needed := inv.neededByTimeline(w, inv.root.Main, w.From)
+	return func(tli pg.TimelineID) pg.LSN { return needed[tli] }
+}
+
+// neededByTimeline returns the LSN from which each timeline of a history is needed. main is the lineage that continues
+// the history, and needs its WAL at least from mainFrom on.
 //
 // A lineage needs its own timeline from the end of its layers. One that has ended needs nothing else, so it does not
 // retain the WAL of its successors. Main, and a lineage that a recovery must replay from its fork, may also read the
 // timelines of their ancestors. An expired lineage needs no WAL. A timeline that the root does not know is needed whole.
-func (inv *Inventory) neededWAL(w WAL) func(pg.TimelineID) pg.LSN {
+func (inv *Inventory) neededByTimeline(w WAL, main uint32, mainFrom pg.LSN) map[pg.TimelineID]pg.LSN {
 	root := inv.root
-	if root == nil || !slices.Contains(w.Branches, root.Main) {
-		from := inv.neededByAll(w)
-		return func(pg.TimelineID) pg.LSN { return from }
-	}
 	needed := map[pg.TimelineID]pg.LSN{}
 	need := func(tli pg.TimelineID, from pg.LSN) {
 		if have, ok := needed[tli]; !ok || from < have {
@@ -86,7 +98,7 @@ func (inv *Inventory) neededWAL(w WAL) func(pg.TimelineID) pg.LSN {
 			continue
 		}
 		for _, tli := range l.ExpiredTimelines {
-			if tli < root.record(root.Main).Timeline { // a failover that the root lacks may have reused a higher one
+			if tli < root.record(main).Timeline { // a failover that the root lacks may have reused a higher one
 				need(tli, ^pg.LSN(0))
 			}
 		}
@@ -98,8 +110,8 @@ func (inv *Inventory) neededWAL(w WAL) func(pg.TimelineID) pg.LSN {
 			from = l.Fork
 		}
 		switch {
-		case l.Branch == root.Main:
-			from = min(from, w.From)
+		case l.Branch == main:
+			from = min(from, mainFrom)
 		case l.Expired && (inLayers[l.Branch] || !root.hasChild(l.Branch)):
 			need(l.Timeline, ^pg.LSN(0))
 			continue
@@ -116,7 +128,7 @@ func (inv *Inventory) neededWAL(w WAL) func(pg.TimelineID) pg.LSN {
 			need(line.Timeline, from)
 		}
 	}
-	return func(tli pg.TimelineID) pg.LSN { return needed[tli] }
+	return needed
 }
 
 func (r *Root) hasChild(branch uint32) bool {
