@@ -104,9 +104,9 @@ func (f *Follower) updateStalls(ctx context.Context, previous map[uint32]stall) 
 }
 
 // needsExpiredWAL reports whether a lineage has expired before this node reached its horizon, and the node cannot do
-// without the rest. Only pins of such a lineage are read, so there are two cases:
+// without the rest. Such a lineage is read only at its pins and forks, so there are two cases:
 //
-//   - A pin lies in the part that the node has missed.
+//   - A pin or a fork lies in the part that the node has missed.
 //   - The node lacks one of its shards. The layers of the others start at the horizon, and do not connect to its versions.
 func (f *Follower) needsExpiredWAL(s *cluster.State, branch uint32) bool {
 	p, here := f.store.Progress(branch)
@@ -115,9 +115,15 @@ func (f *Follower) needsExpiredWAL(s *cluster.State, branch uint32) bool {
 	if !here || spool != nil || !horizon.Expired || horizon.Applied <= p.Resume {
 		return false
 	}
-	missed := func(pin pg.LSN) bool { return pin > p.Readable }
+	readAt := s.Pins(branch)
+	for _, child := range s.Branches {
+		if child.Parent == branch {
+			readAt = append(readAt, child.Fork)
+		}
+	}
+	missed := func(at pg.LSN) bool { return at > p.Readable }
 	incomplete := func(shard placement.Shard) bool { return !f.store.Coverage(branch, shard).Complete }
-	return slices.ContainsFunc(s.Pins(branch), missed) || slices.ContainsFunc(s.Owned(f.cluster.ID()), incomplete)
+	return slices.ContainsFunc(readAt, missed) || slices.ContainsFunc(s.Owned(f.cluster.ID()), incomplete)
 }
 
 // unfedSpools lists the open spools that neither the primary nor the restore command is filling. They remain the
