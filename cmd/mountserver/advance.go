@@ -70,7 +70,7 @@ func (e *evictor) advance(ctx context.Context, find goalFinder) error {
 	}
 	e.Client.Bind(to, fingerprint)
 	e.sizes = move.Sizes
-	e.exhaustedAt = time.Time{}
+	e.ranOut = exhaustion{}
 	e.budget.passed(progressing)
 	return nil
 }

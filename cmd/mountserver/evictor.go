@@ -19,33 +19,46 @@ const (
 	passEvery     = 500 * time.Millisecond
 	idlePassEvery = 10 * time.Second // while the server writes nothing
 	shortestPause = 50 * time.Millisecond
-	// evictAgainAfter is the pause after an eviction that has taken all it could, unless the base moves.
-	evictAgainAfter = 10 * time.Second
 	// strandedAfter allows for nodes that are starting, and refuse what they will soon serve.
 	strandedAfter = refusalAttempts * refusalPause
 	// lastingAfter is how long a failure or an excess lasts before it is reported.
 	lastingAfter = time.Minute
 )
 
-// evictor keeps a mount within its limit. Each pass moves the base to the server's last checkpoint, which makes the
-// pages evictable that were written before it, and then evicts if the mount is large.
-//
-// That may not be enough, since little WAL can change many pages, as in a VACUUM. The base then moves on to the server's
-// last write. This is not the rule, because the pages that are still dirty in its buffers must be fetched for it. If even
-// that frees nothing, the server may be in the middle of copying a database, and the base moves past that record.
+// evictor keeps a mount within its limit, in passes that move the base and evict pages. It does what decide.go says.
 type evictor struct {
 	*server
 
-	sizes             overlay.Sizes // at the base; nil: not known yet
-	freed             int64         // by the current pass
-	ranOut            bool          // the current pass has found too few cold pages
-	unevictable       int64         // what remained when the base last covered all written pages
-	unstored          goal          // of a move that the object store did not have in time
-	exhaustedAt       time.Time     // when eviction last ran out of pages at this base
-	usedWhenExhausted int64         // at that time
-	failingAt         time.Time     // since when every pass has failed
-	troubledAt        time.Time     // since when every pass has failed or ended above the limit
-	refusedAt         time.Time     // since when every move has been refused for good
+	sizes       overlay.Sizes // at the base; nil: not known yet
+	unstored    goal          // of a move that the object store did not have in time
+	unevictable int64         // as in situation
+	ranOut      exhaustion    // zero after a move of the base
+
+	failing  streak // passes that have failed
+	troubled streak // passes that have failed, or ended above the limit
+	refused  streak // passes whose move was refused for good
+}
+
+// exhaustion records when the cold pages ran out, and the bytes that were in use then.
+type exhaustion struct {
+	at   time.Time
+	used int64
+}
+
+// streak measures for how long a condition has held without a break.
+type streak struct{ since time.Time }
+
+// note records whether the condition holds now, and returns the length of the streak.
+func (s *streak) note(holds bool) time.Duration {
+	switch {
+	case !holds:
+		s.since = time.Time{}
+	case s.since.IsZero():
+		s.since = time.Now()
+	default:
+		return time.Since(s.since)
+	}
+	return 0
 }
 
 func (e *evictor) run(ctx context.Context) {
@@ -82,73 +95,77 @@ func (e *evictor) awaitWork(ctx context.Context, last outcome) {
 	}
 }
 
+// pass takes steps until none is left. Its error is a failure, or says why the mount is too large.
 func (e *evictor) pass(ctx context.Context) (outcome, error) {
-	e.freed, e.ranOut = 0, false
-	used, newest := e.budget.used(), e.dir.NewestPage()
-	e.unevictable = min(e.unevictable, used)
-	moveErr, err := e.moveAndShrink(ctx)
-	covered := e.dir.Base().LSN >= newest
-	blocked := !e.budget.primary.Load() && e.freed == 0 && e.budget.above(fullAbove) // a primary exceeds its limit instead
-	if err == nil && e.ranOut && (covered || blocked) {
-		err = e.evictHot(ctx, min(used-e.freed, e.budget.used()))
-	}
-	if moveErr != nil {
-		moveErr = fmt.Errorf("cannot evict the pages that were written after %s: %w", e.dir.Base().LSN, moveErr)
-	}
-	isStranded := e.isStranded(moveErr)
-	if err != nil || moveErr != nil {
-		e.noteFailure()
-		if isStranded && e.freed == 0 {
-			return stranded, e.strandedError(moveErr)
+	s := situation{usedBefore: e.budget.used()}
+	newest := e.dir.NewestPage()
+	e.unevictable = min(e.unevictable, s.usedBefore)
+	var moveErr, sweepErr error
+	for {
+		e.measure(&s, newest)
+		s.last = s.nextStep()
+		switch s.last {
+		case moveToCheckpoint, moveToLastWrite, movePastCopy:
+			moveErr = e.move(ctx, s.last)
+			s.move = s.last
+			s.moveFailed = moveErr != nil
+		case evictCold:
+			sweepErr = e.evictCold(ctx, &s)
+		case evictHot:
+			sweepErr = e.evict(ctx, &s.progress, e.dir.Evict, s.remaining()-tightAbove*s.percent)
+		case shrinkCache:
+			e.budget.cache.reserved.Store(leastCacheShare)
+			e.budget.cache.fit()
+		case endPass:
+			return e.conclude(s, moveErr, sweepErr)
 		}
-		return stalled, cmp.Or(err, moveErr)
 	}
-
-	e.failingAt = time.Time{}
-	if covered {
-		e.unevictable = min(used-e.freed, e.budget.used())
-	}
-	if covered || e.freed > 0 {
-		e.budget.throttle.resume(e.unevictable)
-	}
-	if e.budget.above(evictAbove) && e.freed == 0 {
-		return exhausted, e.checkLimit()
-	}
-	return progressing, e.checkLimit()
 }
 
-// moveAndShrink moves the base as far as is necessary, and evicts cold pages after each move, even one that has failed.
-func (e *evictor) moveAndShrink(ctx context.Context) (moveErr, err error) {
-	moveErr = e.advance(ctx, lastCheckpoint)
-	err = e.shrink(ctx)
-	if err == nil && moveErr == nil && e.needsLastWrite() {
-		moveErr = e.advance(ctx, lastWrite)
-		err = e.shrink(ctx)
-	}
-	if err == nil && moveErr == nil && e.budget.above(tightAbove) && e.freed == 0 {
-		moveErr = e.advance(ctx, e.copyInProgress)
-		err = e.shrink(ctx)
-	}
-	return moveErr, err
+// measure brings a situation up to date. newest is the highest LSN that a page had when the pass began.
+func (e *evictor) measure(s *situation, newest pg.LSN) {
+	s.primary = e.budget.primary.Load()
+	s.covered = e.dir.Base().LSN >= newest
+	s.percent = e.budget.share(1)
+	s.used = e.budget.used()
+	s.unevictable = e.unevictable
+	s.sinceRanOut = time.Since(e.ranOut.at)
+	s.usedThen = e.ranOut.used
 }
 
-// needsLastWrite reports whether the base should pass the last checkpoint. For a primary, each move writes to the object
-// store, so it must be able to free something.
-func (e *evictor) needsLastWrite() bool {
-	if e.budget.primary.Load() && e.budget.used() < e.unevictable+e.budget.share(moveShare) {
-		return false
+// move takes one of the steps that move the base.
+func (e *evictor) move(ctx context.Context, to step) error {
+	goals := map[step]goalFinder{moveToCheckpoint: lastCheckpoint, moveToLastWrite: lastWrite, movePastCopy: e.copyInProgress}
+	err := e.advance(ctx, goals[to])
+	if !e.budget.above(coolDownTo) {
+		e.budget.cache.reserved.Store(cacheShare)
 	}
-	return e.budget.above(tightAbove)
+	if err != nil {
+		return fmt.Errorf("cannot evict the pages that were written after %s: %w", e.dir.Base().LSN, err)
+	}
+	return nil
 }
 
-// noteFailure lets a primary write freely once passes have failed for some time.
-func (e *evictor) noteFailure() {
-	if e.failingAt.IsZero() {
-		e.failingAt = time.Now()
-	}
-	if time.Since(e.failingAt) >= longestPageDelay {
+// conclude returns the result of a pass, and tells a primary's throttle whether eviction works.
+func (e *evictor) conclude(s situation, moveErr, sweepErr error) (outcome, error) {
+	s.stuck = e.isStranded(moveErr)
+	result := s.outcome()
+	if e.failing.note(result == stalled || result == stranded) >= longestPageDelay {
 		e.budget.throttle.suspend()
 	}
+	switch result {
+	case stranded:
+		return result, e.strandedError(moveErr)
+	case stalled:
+		return result, cmp.Or(sweepErr, moveErr)
+	}
+	if s.covered {
+		e.unevictable = s.remaining()
+	}
+	if s.covered || s.freed > 0 {
+		e.budget.throttle.resume(e.unevictable)
+	}
+	return result, e.checkLimit()
 }
 
 func (e *evictor) strandedError(cause error) error {
@@ -178,14 +195,8 @@ func (e *evictor) delayOf(result outcome, err error) pageapi.EvictionDelay {
 // isStranded is given the error of each pass's move, and reports whether the base can never move again: the server has
 // diverged, or the nodes no longer have the history since the base.
 func (e *evictor) isStranded(err error) bool {
-	if !errors.Is(err, errDiverged) && pageapi.CodeOf(err) != pageapi.OutOfWindow {
-		e.refusedAt = time.Time{}
-		return false
-	}
-	if e.refusedAt.IsZero() {
-		e.refusedAt = time.Now()
-	}
-	return time.Since(e.refusedAt) >= strandedAfter
+	forGood := errors.Is(err, errDiverged) || pageapi.CodeOf(err) == pageapi.OutOfWindow
+	return e.refused.note(forGood) >= strandedAfter
 }
 
 // checkLimit fails if the server takes space that the limit should have prevented.
@@ -205,81 +216,54 @@ func (e *evictor) checkLimit() error {
 	return fmt.Errorf("the pages of the tablespace in %q cannot be evicted: create the server again to include them", others[0])
 }
 
-// shrink evicts cold pages if the mount is large.
-func (e *evictor) shrink(ctx context.Context) error {
-	if !e.budget.above(coolDownTo) {
-		e.budget.cache.reserved.Store(cacheShare)
+// judge reports the error of a pass once the trouble has lasted.
+func (e *evictor) judge(err error) {
+	lasted := e.troubled.note(err != nil)
+	switch {
+	case err == nil, lasted > lastingAfter, e.budget.outcome() == stranded:
+		e.reporter.setProblem(err)
+	case lasted == 0 && !errors.Is(err, errNodesBehind):
+		e.Log.Warn("could not keep the mount small; retrying", "error", err)
 	}
-	if !e.budget.above(evictAbove) {
-		return nil
-	}
-	// Without a move of the base, only pages that were written since the last attempt can have become evictable.
-	grown := e.budget.used() > e.usedWhenExhausted+e.budget.share(moveShare)
-	if !grown && time.Since(e.exhaustedAt) < evictAgainAfter {
-		return nil
-	}
-	if e.budget.above(tightAbove) {
-		if err := e.dir.Cool(e.budget.used() - e.budget.share(coolDownTo)); err != nil {
+}
+
+// evictCold lets hot pages age first if the mount is tight.
+func (e *evictor) evictCold(ctx context.Context, s *situation) error {
+	if s.above(tightAbove) {
+		if err := e.dir.Cool(s.used - coolDownTo*s.percent); err != nil {
+			s.sweep = sweepFailed
 			return err
 		}
 	}
-	enough, err := e.evict(ctx, e.dir.EvictCold, e.budget.used()-e.budget.share(evictDownTo))
-	if err != nil || enough {
-		return err
-	}
-	e.ranOut = true
-	e.exhaustedAt = time.Now()
-	e.usedWhenExhausted = e.budget.used()
-	return nil
-}
-
-// evictHot gives up the working set if too many bytes remain without the cold pages: first local pages, then cached ones.
-func (e *evictor) evictHot(ctx context.Context, remaining int64) error {
-	if remaining <= e.budget.share(behindAbove) {
-		return nil
-	}
-	enough, err := e.evict(ctx, e.dir.Evict, remaining-e.budget.share(tightAbove))
-	if err == nil && !enough {
-		e.budget.cache.reserved.Store(leastCacheShare)
-		e.budget.cache.fit()
+	err := e.evict(ctx, &s.progress, e.dir.EvictCold, s.used-evictDownTo*s.percent)
+	if s.sweep == ranOut {
+		e.ranOut = exhaustion{time.Now(), e.budget.used()}
 	}
 	return err
-}
-
-// judge reports the error of a pass once the trouble has lasted.
-func (e *evictor) judge(err error) {
-	switch {
-	case err == nil:
-		e.troubledAt = time.Time{}
-		e.reporter.setProblem(nil)
-	case e.budget.refuses(), e.budget.outcome() == stranded:
-		e.reporter.setProblem(err)
-	case e.troubledAt.IsZero():
-		e.troubledAt = time.Now()
-		if !errors.Is(err, errNodesBehind) {
-			e.Log.Warn("could not keep the mount small; retrying", "error", err)
-		}
-	case time.Since(e.troubledAt) > lastingAfter:
-		e.reporter.setProblem(err)
-	}
 }
 
 // sweeper is overlay.Dir.Evict or overlay.Dir.EvictCold.
 type sweeper func(ctx context.Context, sizes overlay.Sizes, bytes int64) (freed int64, err error)
 
-// evict tries to free so many bytes.
-func (e *evictor) evict(ctx context.Context, sweep sweeper, bytes int64) (enough bool, err error) {
+// evict tries to free so many bytes, and records the result.
+func (e *evictor) evict(ctx context.Context, p *progress, sweep sweeper, bytes int64) (err error) {
+	p.sweep = sweepFailed
 	if e.sizes == nil {
-		if e.sizes, err = e.sizesAt(ctx, positionOf(e.dir.Base())); err != nil {
-			return false, fmt.Errorf("could not evict pages: %w", err)
+		e.sizes, err = e.sizesAt(ctx, positionOf(e.dir.Base()))
+		if err != nil {
+			return fmt.Errorf("could not evict pages: %w", err)
 		}
 	}
-	freed, err := sweep(ctx, e.sizes, max(bytes, 0))
+	freed, err := sweep(ctx, e.sizes, bytes)
 	if err != nil {
-		return false, fmt.Errorf("could not evict pages: %w", err)
+		return fmt.Errorf("could not evict pages: %w", err)
 	}
-	e.freed += freed
-	return freed >= bytes, nil
+	p.freed += freed
+	p.sweep = freedEnough
+	if freed < bytes {
+		p.sweep = ranOut
+	}
+	return nil
 }
 
 func (e *evictor) sizesAt(ctx context.Context, at pageapi.Position) (overlay.Sizes, error) {
