@@ -5,33 +5,45 @@ import (
 	"fmt"
 	"strings"
 
+	"everpage/cmd/internal/mountspace"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal/pg"
 )
 
 // This file has the findings about mounts with a size limit.
 
-// evictionDelays explains the values of pageapi.EvictionDelay.
+// evictionDelays explains the values of pageapi.EvictionDelay, other than "unevictable".
 var evictionDelays = map[string]struct{ cause, cure string }{
-	"writes":      {"the server writes faster than pages are evicted", "wait for the load to pass"},
-	"nodes":       {"the nodes are away, or lack the server's WAL", "make sure that they follow the primary, and that the mount reaches them"},
-	"store":       {"the object store lacks the server's WAL", "correct any fault of the object store"},
-	"unevictable": {"WAL, temporary files and unlogged tables cannot be evicted", "reduce them"},
-	"disk":        {"its disk is full or fails", "enlarge or repair its file system"},
-	"history":     {cause: "the history that the nodes follow does not continue from its pages"},
+	"writes":  {"the server writes faster than pages are evicted", "wait for the load to pass"},
+	"nodes":   {"the nodes are away, or lack the server's WAL", "make sure that they follow the primary, and that the mount reaches them"},
+	"store":   {"the object store lacks the server's WAL, or is damaged", "correct any fault of the object store"},
+	"disk":    {"its disk is full or fails", "enlarge or repair its file system"},
+	"history": {cause: "the history that the nodes follow does not continue from its pages"},
 }
 
 // EvictionDelay says why a mount's eviction is behind. It is empty if it is not.
 func EvictionDelay(u *pb.MountUsage) string {
+	if u.GetBehind() == "unevictable" {
+		return largestKind(u).String()
+	}
 	return cmp.Or(evictionDelays[u.GetBehind()].cause, u.GetBehind())
+}
+
+func largestKind(u *pb.MountUsage) mountspace.Kind {
+	space := mountspace.Space{Pages: u.PageBytes, WAL: u.WalBytes, Unlogged: u.UnloggedBytes, Temporary: u.TemporaryBytes, Other: u.OtherBytes}
+	return space.Largest()
 }
 
 // evictionCure says how to make a mount smaller.
 func evictionCure(u *pb.MountUsage) string {
-	if u.Behind == "unevictable" && u.WalBytes > max(u.UnloggedBytes, u.TemporaryBytes, u.OtherBytes) {
-		return "find what retains the WAL: a slot in pg_replication_slots, a failing archive_command, or a large max_wal_size or wal_keep_size"
+	cure, largest := evictionDelays[u.Behind].cure, largestKind(u)
+	switch {
+	case cure == "":
+		return largest.Remedy
+	case largest.Evictable:
+		return cure
 	}
-	return cmp.Or(evictionDelays[u.Behind].cure, "wait for eviction")
+	return cure + "; if that is not enough, " + largest.Remedy
 }
 
 // MountSpace lists a mount's disk space by kind.
@@ -113,6 +125,9 @@ func (m mount) sizeFaults() []Fault {
 	}
 	if exceeds {
 		f.Fault = m.name + " exceeds its limit"
+	}
+	if behind != "unevictable" { // which says that by itself
+		f.Cause += "; " + largestKind(r.Usage).String()
 	}
 	if behind != "" {
 		f.Cause = EvictionDelay(r.Usage) + "; " + f.Cause

@@ -23,6 +23,8 @@ var (
 	errStoreBehind = errors.New("the object store could not recover the server's recent WAL")
 	errDiverged    = errors.New("the server has WAL that is not in the history that the nodes follow")
 
+	errRemovalPending = errors.New("the server has dropped or truncated relations, but has not removed their pages")
+
 	// errLaterRetained follows an interrupted move. The cluster keeps its goal, and a later goal will pass that.
 	errLaterRetained = errors.New("the cluster retains another position for the next move")
 )
@@ -138,20 +140,62 @@ const maxHalvings = 5
 func (e *evictor) affordableMove(ctx context.Context, from, to pageapi.Position, fp pageapi.Fingerprint) (overlay.Move, pageapi.Fingerprint, error) {
 	ctx, cancel := context.WithTimeout(ctx, listTimeout)
 	defer cancel()
-	move, err := e.describeMove(ctx, from, to, fp)
+	for halved := false; ; {
+		move, err := e.describeMove(ctx, from, to, fp)
+		if err != nil || halved {
+			return move, fp, err
+		}
+		cost, err := e.dir.MoveCost(move)
+		if err != nil || cost <= e.budget.share(moveShare) {
+			return move, fp, err
+		}
+		end, err := e.endBeforeRemoval(ctx, from, move)
+		if err == nil && end == to {
+			halved = true
+			end, err = e.affordableEnd(ctx, from, move)
+		}
+		if err != nil || end == to {
+			return move, fp, err
+		}
+		to = end
+		fp, err = e.Client.Fingerprint(ctx, to)
+		if err != nil {
+			return move, fp, err
+		}
+	}
+}
+
+// endBeforeRemoval ends a move before a record that drops or truncates many remote pages, while the server still has them.
+// It removes them only after the commit, which may wait for a standby, and the move would have to fetch them all.
+//
+// A crash at that time leaves the file for good. So the pages are fetched after all once waiting has cost more space.
+func (e *evictor) endBeforeRemoval(ctx context.Context, from pageapi.Position, move overlay.Move) (pageapi.Position, error) {
+	end := positionOf(move.To)
+	removal, err := e.dir.PendingRemoval(move)
 	if err != nil {
-		return move, fp, err
+		return end, err
 	}
-	end, err := e.affordableEnd(ctx, from, move)
-	if err != nil || end == to {
-		return move, fp, err
+	excess := e.budget.used() - e.budget.limit.Load()
+	if removal.Bytes <= max(e.budget.share(moveShare), excess) {
+		return end, nil
 	}
-	fp, err = e.Client.Fingerprint(ctx, end)
+	at, err := firstPosition(from.LSN, end.LSN, func(at pg.LSN) (bool, error) {
+		blocks, _, err := e.Client.RelSize(ctx, pageapi.Position{Branch: end.Branch, LSN: at}, removal.Relation)
+		if pageapi.CodeOf(err) == pageapi.NotFound {
+			return true, nil
+		}
+		return blocks < removal.Blocks, err
+	})
 	if err != nil {
-		return move, fp, err
+		return end, err
 	}
-	move, err = e.describeMove(ctx, from, end, fp)
-	return move, fp, err
+	if at <= from.LSN+1 {
+		return end, fmt.Errorf("%w, such as %s: check whether a commit waits for a synchronous standby; "+
+			"if a crash has left the file behind, so that no relation of its database has that pg_relation_filepath(), delete it",
+			errRemovalPending, e.Origin.Major.RelationPath(removal.Relation, 0))
+	}
+	end.LSN = at - 1
+	return end, nil
 }
 
 // affordableEnd halves a move until the pages fit that it fetches, which are the changed ones that are still in the

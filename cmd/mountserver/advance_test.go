@@ -87,3 +87,32 @@ func TestGoalOfAnInterruptedMoveIsPassed(t *testing.T) {
 		}
 	}
 }
+
+func TestBaseWaitsForTheServerToRemoveADroppedTable(t *testing.T) {
+	const dropped = baseLSN + 0x123
+	e := newEvictor(t, fakeNode{blocks: 256, dropped: dropped}, pageapi.MountStandby)
+	e.budget.resize(16 << 20)
+	must(t, e.advance(t.Context(), endOf(1)))
+	err := e.advance(t.Context(), endOf(1))
+	if !errors.Is(err, errRemovalPending) || !strings.Contains(err.Error(), tablePath) {
+		t.Errorf("the second move: %v", err)
+	}
+	if base, local := e.dir.Base().LSN, localPages(t, e); base != dropped-1 || local > 0 {
+		t.Errorf("the base is at %s, and %d pages were fetched", base, local)
+	}
+	must(t, e.dir.Remove(tablePath))
+	must(t, e.advance(t.Context(), endOf(1)))
+	if base := e.dir.Base().LSN; base != endLSN {
+		t.Errorf("after the removal, the base is at %s", base)
+	}
+}
+
+func TestOrphanedTableIsFetchedOnceWaitingCostsMore(t *testing.T) {
+	e := newEvictor(t, fakeNode{blocks: 256, dropped: baseLSN + 1}, pageapi.MountStandby)
+	e.budget.resize(1 << 20)
+	writeZeros(t, e, "other", 512)
+	must(t, e.advance(t.Context(), endOf(1)))
+	if base, local := e.dir.Base().LSN, localPages(t, e); base == baseLSN || local != 256 {
+		t.Errorf("the base is at %s, and %d pages were fetched", base, local)
+	}
+}

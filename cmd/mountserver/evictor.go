@@ -23,6 +23,9 @@ const (
 	strandedAfter = refusalAttempts * refusalPause
 	// lastingAfter is how long a failure or an excess lasts before it is reported.
 	lastingAfter = time.Minute
+
+	// unreadableShare is the share of the limit from which on it matters that eviction skips pages.
+	unreadableShare = 10
 )
 
 // evictor keeps a mount within its limit, in passes that move the base and evict pages. It does what decide.go says.
@@ -184,6 +187,8 @@ func (e *evictor) delayOf(result outcome, err error) pageapi.EvictionDelay {
 		return pageapi.BehindStore
 	case errors.Is(err, syscall.ENOSPC), errors.Is(err, syscall.EDQUOT), errors.Is(err, syscall.EROFS):
 		return pageapi.BehindDisk
+	case errors.Is(err, errRemovalPending):
+		return pageapi.BehindUnevictable
 	case result == stalled, e.budget.throttle.isSuspended():
 		return pageapi.BehindNodes
 	case e.unevictable > e.budget.share(tightAbove):
@@ -201,13 +206,16 @@ func (e *evictor) isStranded(err error) bool {
 
 // checkLimit fails if the server takes space that the limit should have prevented.
 func (e *evictor) checkLimit() error {
-	if used, limit := e.dir.Allocated(), e.budget.limit.Load(); used > limit {
-		remedy := "create it again with a higher limit"
-		if e.Restore {
-			remedy = fmt.Sprintf(`run "everpage restore %s --remount --disk SIZE"`, hint.Quote(e.Mountpoint))
-		}
-		return fmt.Errorf("it takes %s, although its limit is %s; WAL, temporary files and unlogged tables cannot be evicted: reduce them, or %s",
-			pg.PrettySize(used), pg.PrettySize(limit), remedy)
+	used, limit := e.dir.Allocated(), e.budget.limit.Load()
+	unreadable, first := e.dir.Unreadable()
+	if unreadable > e.budget.share(unreadableShare) && e.budget.above(evictAbove) {
+		return fmt.Errorf("%s of pages cannot be evicted, because the nodes cannot read them, such as %w; "+
+			`follow the advice of "everpage doctor" on damaged pages, or %s`, pg.PrettySize(unreadable), first, e.raiseLimit())
+	}
+	if used > limit {
+		largest := e.reporter.space().Largest()
+		return fmt.Errorf("it takes %s, although its limit is %s; %s: %s; or %s",
+			pg.PrettySize(used), pg.PrettySize(limit), largest, largest.Remedy, e.raiseLimit())
 	}
 	others, err := e.dir.OtherTablespaces()
 	if err != nil || len(others) == 0 {
@@ -216,13 +224,21 @@ func (e *evictor) checkLimit() error {
 	return fmt.Errorf("the pages of the tablespace in %q cannot be evicted: create the server again to include them", others[0])
 }
 
+// raiseLimit says how to do that.
+func (e *evictor) raiseLimit() string {
+	if e.Restore {
+		return fmt.Sprintf(`run "everpage restore %s --remount --disk SIZE"`, hint.Quote(e.Mountpoint))
+	}
+	return "create it again with a higher limit"
+}
+
 // judge reports the error of a pass once the trouble has lasted.
 func (e *evictor) judge(err error) {
 	lasted := e.troubled.note(err != nil)
 	switch {
 	case err == nil, lasted > lastingAfter, e.budget.outcome() == stranded:
 		e.reporter.setProblem(err)
-	case lasted == 0 && !errors.Is(err, errNodesBehind):
+	case lasted == 0 && !errors.Is(err, errNodesBehind) && !errors.Is(err, errRemovalPending): // those usually pass at once
 		e.Log.Warn("could not keep the mount small; retrying", "error", err)
 	}
 }
@@ -255,10 +271,10 @@ func (e *evictor) evict(ctx context.Context, p *progress, sweep sweeper, bytes i
 		}
 	}
 	freed, err := sweep(ctx, e.sizes, bytes)
+	p.freed += freed
 	if err != nil {
 		return fmt.Errorf("could not evict pages: %w", err)
 	}
-	p.freed += freed
 	p.sweep = freedEnough
 	if freed < bytes {
 		p.sweep = ranOut

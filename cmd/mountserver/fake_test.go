@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"encoding/binary"
+	"errors"
 	"fmt"
 	"log/slog"
 	"net"
@@ -51,6 +52,8 @@ func newEvictor(t *testing.T, node fakeNode, role pageapi.MountRole) *evictor {
 	s.Overlay = t.TempDir()
 	s.Origin = overlay.Origin{Branch: 1, Limit: 1 << 30, Fingerprint: []byte("{}"), Registration: &overlay.Registration{ID: "m", Role: "standby"}}
 	must(t, overlay.Create(t.Context(), tree, s.Origin, s.Overlay, nil))
+	s.Origin, err = overlay.ReadOrigin(s.Overlay)
+	must(t, err)
 	s.dir, err = overlay.Open(s.Overlay, s.nodes, overlay.Options{UID: os.Geteuid(), GID: os.Getegid(), Remote: s.nodes})
 	must(t, err)
 	t.Cleanup(func() { must(t, s.dir.Close()) })
@@ -60,14 +63,24 @@ func newEvictor(t *testing.T, node fakeNode, role pageapi.MountRole) *evictor {
 	return &evictor{server: s}
 }
 
-// fakeNode has a history without relations up to endLSN. Each lineage has the number of its timeline.
+// table is the only relation that a fakeNode may have.
+var table = pg.RelFork{RelFileLocator: pg.RelFileLocator{Spc: pg.GlobalTablespace, Rel: 16384}}
+
+const tablePath = "global/16384"
+
+// fakeNode has a history up to endLSN, in which no page changes. Each lineage has the number of its timeline.
 type fakeNode struct {
 	pageapi.Pages
+	pageapi.Changes
 	address     string
 	failover    pg.LSN // where timeline 2 begins; 0: there is none
 	state       uint64 // in all fingerprints
 	refusesPins bool
 	storedTo    pg.LSN // the end of the object store
+
+	blocks  pg.BlockNumber // of table, all zero
+	lost    pg.BlockNumber // from which on it cannot read them; 0: none
+	dropped pg.LSN         // where it ends; 0: it does not
 }
 
 func (n fakeNode) start(t *testing.T) *pageapi.Client {
@@ -110,7 +123,34 @@ func (n fakeNode) Fingerprint(context.Context, pageapi.Position, time.Duration) 
 	return pageapi.Fingerprint{State: n.state}, nil
 }
 
-func (fakeNode) Relations(context.Context, pageapi.Position, func(pg.RelFork, pg.BlockNumber) error) error {
+func (n fakeNode) Size(_ context.Context, at pageapi.Position, _ pg.RelFork) (pg.BlockNumber, error) {
+	if n.blocks == 0 || (n.dropped != 0 && at.LSN >= n.dropped) {
+		return 0, pageapi.Errorf(pageapi.NotFound, "the relation does not exist")
+	}
+	return n.blocks, nil
+}
+
+func (n fakeNode) Relations(ctx context.Context, at pageapi.Position, fn func(pg.RelFork, pg.BlockNumber) error) error {
+	if blocks, err := n.Size(ctx, at, table); err == nil {
+		return fn(table, blocks)
+	}
+	return nil
+}
+
+func (n fakeNode) Page(_ context.Context, _ pageapi.Position, key pg.PageKey, dst []byte) error {
+	if n.lost != 0 && key.Block >= n.lost {
+		return pageapi.ReportLost(errors.New("its record is unknown"))
+	}
+	clear(dst)
+	return nil
+}
+
+func (n fakeNode) Scan(ctx context.Context, at pageapi.Position, fork pg.RelFork, first pg.BlockNumber, dst []byte) error {
+	last := first + pg.BlockNumber(len(dst)/pg.BlockSize) - 1
+	return n.Page(ctx, at, pg.PageKey{RelFork: fork, Block: last}, dst)
+}
+
+func (fakeNode) ChangedBlocks(context.Context, pageapi.Position, pageapi.BlockQuery, func(pg.RelFileLocator, pg.BlockNumber, uint32) error) error {
 	return nil
 }
 
@@ -153,4 +193,25 @@ func (a fakeAdmin) CheckMount(_ context.Context, r *pb.CheckMountRequest) (*pb.M
 		return nil, status.Error(codes.NotFound, "a later position is stored")
 	}
 	return &pb.MountResponse{NextLsn: r.NextLsn, NoStore: pg.LSN(r.NextLsn) > a.storedTo}, nil
+}
+
+// writeZeros writes the first pages of a file, which it creates unless that is the table.
+func writeZeros(t *testing.T, e *evictor, path string, pages int) {
+	t.Helper()
+	_, f, err := e.dir.Lookup(path)
+	if err != nil {
+		f, err = e.dir.Create(path, 0o600, os.Geteuid(), os.Getegid())
+	}
+	must(t, err)
+	defer e.dir.Release(f)
+	_, err = f.WriteAt(make([]byte, pages*pg.BlockSize), 0)
+	must(t, err)
+}
+
+// localPages counts those of the table.
+func localPages(t *testing.T, e *evictor) int64 {
+	t.Helper()
+	remote, err := e.dir.RemoteBytes()
+	must(t, err)
+	return (e.dir.TotalBytes() - remote[table.Spc]) / pg.BlockSize
 }

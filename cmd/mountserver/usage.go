@@ -3,6 +3,7 @@ package mountserver
 import (
 	"time"
 
+	"everpage/cmd/internal/mountspace"
 	"everpage/pageapi"
 	"everpage/pageapi/overlay"
 	"everpage/wal/pg"
@@ -70,4 +71,12 @@ func (m *usageMeter) recentReads(now overlay.Activity) (usage pageapi.MountUsage
 		usage.MissLatency = (now.MissTime - first.MissTime) / time.Duration(usage.Misses)
 	}
 	return usage
+}
+
+// space returns the last measurement.
+func (r *reporter) space() mountspace.Space {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	u := r.usage
+	return mountspace.Space{Pages: u.PageBytes, WAL: u.WALBytes, Unlogged: u.UnloggedBytes, Temporary: u.TemporaryBytes, Other: u.OtherBytes}
 }

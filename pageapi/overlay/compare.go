@@ -6,6 +6,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"everpage/pageapi/datadir"
 	"everpage/redo"
 	"everpage/wal/pg"
 )
@@ -22,9 +23,10 @@ func (f *File) compare(ctx context.Context, blocks []pg.BlockNumber) ([]differen
 	results := make([][]difference, len(shares))
 	g, ctx := errgroup.WithContext(ctx)
 	for i, blocks := range shares {
-		g.Go(func() (err error) {
+		g.Go(func() error {
 			c := &comparison{file: f, server: server, base: f.dir.Base().LSN}
-			results[i], err = c.run(ctx, blocks)
+			err := c.run(ctx, blocks)
+			results[i] = c.differences
 			return err
 		})
 	}
@@ -40,29 +42,64 @@ type comparison struct {
 	server  serverState
 	base    pg.LSN
 	scratch redo.CheckScratch
+	remote  []byte // the nodes' pages of one request
+
+	differences []difference
 }
 
-func (c *comparison) run(ctx context.Context, blocks []pg.BlockNumber) (differences []difference, err error) {
-	f := c.file
-	remote := make([]byte, min(len(blocks), comparePages)*pg.BlockSize)
-	page := make([]byte, pg.BlockSize)
+func (c *comparison) run(ctx context.Context, blocks []pg.BlockNumber) error {
 	for part := range slices.Chunk(blocks, comparePages) {
-		if err := f.dir.readAtBase(ctx, f.seg, part, remote[:len(part)*pg.BlockSize], nil); err != nil {
-			return nil, err
-		}
-		for i, block := range part {
-			f.mu.RLock()
-			err := f.readLocal(page, int64(block)*pg.BlockSize)
-			f.mu.RUnlock()
-			if err != nil {
-				return nil, err
-			}
-			if diff, ok := c.reduce(block, page, pageAt(remote, i)); ok {
-				differences = append(differences, diff)
-			}
+		if err := c.comparePart(ctx, part); err != nil {
+			return err
 		}
 	}
-	return differences, nil
+	return nil
+}
+
+// comparePart compares the pages of one request. If a node cannot produce one of them, it is narrowed down and skipped.
+func (c *comparison) comparePart(ctx context.Context, part []pg.BlockNumber) error {
+	f := c.file
+	asked := part
+	if len(part) == 1 { // the read of a single block would wait for all replicas to prove a loss, which skipping does not need
+		asked = []pg.BlockNumber{part[0], part[0]}
+	}
+	if c.remote == nil {
+		c.remote = make([]byte, comparePages*pg.BlockSize)
+	}
+	err := f.dir.readAtBase(ctx, f.seg, asked, c.remote[:len(asked)*pg.BlockSize], nil)
+	if err == nil {
+		return c.reduceAll(part)
+	}
+	c.remote = nil // a read that has failed may still write to it
+	switch {
+	case !datadir.MetLoss(err):
+		return err
+	case len(part) == 1:
+		f.dir.unreadable.add(f.seg, part[0], err)
+		return nil
+	}
+	if err := c.comparePart(ctx, part[:len(part)/2]); err != nil {
+		return err
+	}
+	return c.comparePart(ctx, part[len(part)/2:])
+}
+
+// reduceAll adds the differences of local pages to the nodes', which have just been read.
+func (c *comparison) reduceAll(blocks []pg.BlockNumber) error {
+	f := c.file
+	page := make([]byte, pg.BlockSize)
+	for i, block := range blocks {
+		f.mu.RLock()
+		err := f.readLocal(page, int64(block)*pg.BlockSize)
+		f.mu.RUnlock()
+		if err != nil {
+			return err
+		}
+		if diff, ok := c.reduce(block, page, pageAt(c.remote, i)); ok {
+			c.differences = append(c.differences, diff)
+		}
+	}
+	return nil
 }
 
 // reduce returns what is stored in place of a page, which it may overwrite. ok is false if the page stays local.

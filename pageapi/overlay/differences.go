@@ -7,11 +7,13 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"math"
 	"os"
 
 	"github.com/cespare/xxhash/v2"
 	"github.com/minio/minlz"
 
+	"everpage/pageapi/datadir"
 	"everpage/wal/pg"
 )
 
@@ -25,6 +27,9 @@ type difference struct {
 	hash  uint64         // of the evicted page
 	xor   []byte         // of that page and the nodes', compressed; empty if they are equal
 }
+
+// lostHash is the hash in the difference of a page that is lost: see markLost. To release 0.7 it is one that does not match.
+const lostHash = math.MaxUint64
 
 // differenceOf compares a page with the nodes', for an overlay of a format version. ok is false if they differ too much.
 func differenceOf(block pg.BlockNumber, page, remote []byte, version int) (diff difference, ok bool) {
@@ -90,7 +95,16 @@ func (d differenceFile) read(first pg.BlockNumber, n int) ([]difference, error) 
 		return nil, err
 	}
 	defer f.Close()
-	return d.readFrom(f, first, n)
+	list, err := d.readFrom(f, first, n)
+	if err != nil {
+		return nil, err
+	}
+	for _, diff := range list {
+		if diff.hash == lostHash {
+			return nil, fmt.Errorf("block %d could not be fetched when the base moved: %w", diff.block, datadir.ErrPageLost)
+		}
+	}
+	return list, nil
 }
 
 func (d differenceFile) readFrom(f file, first pg.BlockNumber, n int) ([]difference, error) {
@@ -120,7 +134,7 @@ func decodeEntry(entry []byte) (hash uint64, offset, length int64) {
 	return be.Uint64(entry), int64(be.Uint32(entry[8:])), int64(be.Uint32(entry[12:]))
 }
 
-// add makes differences durable. Their blocks are in ascending order, and local in the durable page map.
+// add makes differences durable. Their blocks are in ascending order, and either lost, or local in the durable page map.
 func (d differenceFile) add(list []difference) error {
 	f, err := d.disk.open(d.name, os.O_RDWR|os.O_CREATE, 0o600)
 	if err != nil {

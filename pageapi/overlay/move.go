@@ -7,6 +7,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"everpage/pageapi/datadir"
 	"everpage/wal/pg"
 )
 
@@ -42,7 +43,7 @@ func (m *Move) invalid(s segment) iter.Seq2[pg.BlockNumber, pg.BlockNumber] {
 
 // Advance moves the base. Remote pages that would read differently there become local first, so the contents of the
 // files are preserved for any new base. Few pages need that if it is the redo pointer of the server's last checkpoint,
-// because the server has written all that changed before.
+// because the server has written all that changed before. A page that the nodes have lost stays unreadable.
 //
 // The nodes must retain both bases until Advance succeeds. No read uses the old one after that.
 func (d *Dir) Advance(ctx context.Context, m Move) error {
@@ -122,34 +123,102 @@ func (f *File) invalidRuns(s segment, m *Move) (list []run) {
 
 // prepareMove leaves only those pages remote that are valid at the new base, also after a crash.
 func (f *File) prepareMove(ctx context.Context, s segment, m *Move) error {
+	var lost datadir.Losses
 	g, ctx := errgroup.WithContext(ctx)
 	g.SetLimit(f.dir.workers)
 	for _, r := range f.invalidRuns(s, m) {
-		g.Go(func() error { return f.fetch(ctx, r.first, r.n) })
+		g.Go(func() error {
+			fetch := func(first, n pg.BlockNumber) error { return f.fetch(ctx, first, n) }
+			return datadir.ReadAround(r.first, r.n, fetch, func(block pg.BlockNumber, cause error) { lost.Add(s.RelFork, block, cause) })
+		})
 	}
 	if err := g.Wait(); err != nil {
+		return err
+	}
+	if err := f.markLost(lost.Blocks(s.RelFork)); err != nil {
 		return err
 	}
 	return f.syncMap()
 }
 
+// markLost deals with remote pages that a move cannot fetch, because all replicas have lost them at the old base. They must
+// not read as the pages of the new base, so their reads go on failing until they are overwritten or truncated.
+func (f *File) markLost(blocks []pg.BlockNumber) error {
+	if len(blocks) == 0 || f.isGone() {
+		return nil
+	}
+	var marks []difference
+	for _, block := range blocks {
+		marks = append(marks, difference{block: block, hash: lostHash})
+	}
+	if err := f.dir.differencesOf(f.seg).add(marks); err != nil {
+		return err
+	}
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if err := f.make(); err != nil {
+		return err
+	}
+	for _, block := range blocks {
+		if f.pages.isRemote(block) {
+			f.pages.state[block] = pageEvicted
+		}
+	}
+	f.markDirty()
+	return nil
+}
+
 // MoveCost returns how many bytes Advance would now make local.
 func (d *Dir) MoveCost(m Move) (bytes int64, err error) {
+	err = d.visitInvalid(&m, func(_ segment, r run) { bytes += int64(r.n) * pg.BlockSize })
+	return bytes, err
+}
+
+// Removal describes the remote pages of main forks that a move would fetch only because the nodes have dropped or truncated
+// them, while the server has not yet.
+type Removal struct {
+	Bytes int64
+
+	// The relation that has most of them, and its size up to the last one.
+	Relation pg.RelFork
+	Blocks   pg.BlockNumber
+}
+
+// PendingRemoval returns the Removal of a move.
+func (d *Dir) PendingRemoval(m Move) (removal Removal, err error) {
+	removed, ends := map[pg.RelFork]pg.BlockNumber{}, map[pg.RelFork]pg.BlockNumber{}
+	err = d.visitInvalid(&m, func(s segment, r run) {
+		if s.Fork != pg.MainFork || r.first < m.Sizes.of(s) {
+			return
+		}
+		removal.Bytes += int64(r.n) * pg.BlockSize
+		removed[s.RelFork] += r.n
+		ends[s.RelFork] = max(ends[s.RelFork], s.first()+r.end())
+		if removed[s.RelFork] > removed[removal.Relation] {
+			removal.Relation = s.RelFork
+		}
+	})
+	removal.Blocks = ends[removal.Relation]
+	return removal, err
+}
+
+// visitInvalid calls fn for the remote pages that Advance would now make local.
+func (d *Dir) visitInvalid(m *Move, fn func(segment, run)) error {
 	d.evicting.Lock()
 	defer d.evicting.Unlock()
 	if d.baseUnknown != nil { // the cluster must go on retaining both candidates
-		return 0, d.baseUnknown
+		return d.baseUnknown
 	}
-	for _, s := range d.affectedFiles(&m) {
+	for _, s := range d.affectedFiles(m) {
 		err := d.withFile(s, func(f *File) error {
-			for _, r := range f.invalidRuns(s, &m) {
-				bytes += int64(r.n) * pg.BlockSize
+			for _, r := range f.invalidRuns(s, m) {
+				fn(s, r)
 			}
 			return nil
 		})
 		if err != nil {
-			return 0, err
+			return err
 		}
 	}
-	return bytes, nil
+	return nil
 }

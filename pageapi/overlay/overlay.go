@@ -163,6 +163,7 @@ type Dir struct {
 	sharesWAL  atomic.Bool
 	misses     *misses
 	mismatches mismatches
+	unreadable unreadable
 	watch      serverWatch
 	hydrating  atomic.Bool
 	unsaved    segmentSet // includes all files whose page maps have changed

@@ -5,6 +5,7 @@ import (
 	"context"
 	"maps"
 	"slices"
+	"sync"
 	"sync/atomic"
 
 	"golang.org/x/sync/errgroup"
@@ -72,7 +73,7 @@ func (d *Dir) NewRelations(sizes Sizes) (list []pg.RelFileLocator, err error) {
 // Evict tries to free so many bytes, and returns how many it has freed. sizes are those at the base.
 //
 // It takes pages of main forks that the nodes have and that have not changed since the base, from several files in
-// parallel.
+// parallel. A page that the nodes cannot read stays local: see [Dir.Unreadable].
 func (d *Dir) Evict(ctx context.Context, sizes Sizes, bytes int64) (freed int64, err error) {
 	w := &sweep{dir: d, sizes: sizes, wanted: int64(pagesOf(bytes))}
 	return w.run(ctx)
@@ -91,6 +92,9 @@ type sweep struct {
 	wanted   int64        // pages
 	taken    atomic.Int64 // pages that are evicted, or are being evicted
 	spareHot bool
+
+	mu       sync.Mutex
+	failures []error // of files
 }
 
 func (w *sweep) run(ctx context.Context) (freed int64, err error) {
@@ -105,31 +109,75 @@ func (w *sweep) run(ctx context.Context) (freed int64, err error) {
 		return 0, err
 	}
 	files = slices.DeleteFunc(files, func(s segment) bool { return w.sizes.of(s) == 0 })
-	err = w.round(ctx, files)
-	return w.taken.Load() * pg.BlockSize, err
+	d.unreadable.expire()
+	for len(files) > 0 && !w.isOver(ctx) {
+		files = w.round(ctx, files)
+	}
+	return w.taken.Load() * pg.BlockSize, w.failure(ctx)
 }
 
 func (w *sweep) done() bool { return w.taken.Load() >= w.wanted }
 
-func (w *sweep) round(ctx context.Context, files []segment) error {
-	g, ctx := errgroup.WithContext(ctx)
+// isOver reports whether no further file should be visited. A file that fails stops no other, but if many do, then the
+// cause is not in them.
+func (w *sweep) isOver(ctx context.Context) bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.done() || ctx.Err() != nil || len(w.failures) >= backgroundWorkers
+}
+
+// failure returns the first error, unless the other files have made up for it.
+func (w *sweep) failure(ctx context.Context) error {
+	if len(w.failures) == 0 || ctx.Err() != nil {
+		return ctx.Err()
+	}
+	if !w.done() {
+		return w.failures[0]
+	}
+	w.dir.o.Log.Warn("could not evict the pages of a file", "error", w.failures[0])
+	return nil
+}
+
+// round visits files, and returns those that may have more pages. They are needed after all if the pages that seemed to
+// suffice have stayed local.
+func (w *sweep) round(ctx context.Context, files []segment) (unfinished []segment) {
+	finished := map[segment]bool{}
+	var g errgroup.Group
 	g.SetLimit(w.dir.workers)
 	for _, s := range files {
 		g.Go(func() error {
-			if w.done() || ctx.Err() != nil {
-				return ctx.Err()
+			if w.isOver(ctx) {
+				return nil
 			}
-			return w.dir.withFile(s, func(f *File) error { return w.visit(ctx, f, s) })
+			var hasMore bool
+			err := w.dir.withFile(s, func(f *File) (err error) {
+				hasMore, err = w.visit(ctx, f, s)
+				return err
+			})
+			w.mu.Lock()
+			defer w.mu.Unlock()
+			finished[s] = !hasMore
+			if err != nil {
+				w.failures = append(w.failures, err)
+			}
+			return nil
 		})
 	}
-	return g.Wait()
+	_ = g.Wait() // the errors are in w.failures
+	return slices.DeleteFunc(files, func(s segment) bool { return finished[s] })
 }
 
-// visit evicts pages of a file in batches, until its hand has gone around once.
-func (w *sweep) visit(ctx context.Context, f *File, s segment) error {
+// visit evicts pages of a file in batches, until its hand has gone around once. It reports whether it has stopped before.
+func (w *sweep) visit(ctx context.Context, f *File, s segment) (hasMore bool, err error) {
 	blocks := w.sizes.of(s)
+	skipped := w.dir.unreadable.of(s.RelFork)
+	isSkipped := func(block pg.BlockNumber) bool {
+		_, found := slices.BinarySearch(skipped, s.first()+block)
+		return found
+	}
 	var batch []pg.BlockNumber
-	for passed := pg.BlockNumber(0); passed < blocks && !w.done(); passed += rangePages {
+	var passed pg.BlockNumber
+	for ; passed < blocks && !w.done(); passed += rangePages {
 		if f.hand >= blocks {
 			f.hand = 0
 		}
@@ -138,19 +186,23 @@ func (w *sweep) visit(ctx context.Context, f *File, s segment) error {
 		unchanged, err := w.candidates(f, first, min(f.hand, blocks))
 		if err != nil {
 			w.taken.Add(int64(-len(batch)))
-			return err
+			return false, err
 		}
+		unchanged = slices.DeleteFunc(unchanged, isSkipped)
 		batch = append(batch, unchanged...)
 		w.taken.Add(int64(len(unchanged)))
 		if len(batch) < evictionBatch && !w.done() {
 			continue
 		}
 		if err := w.evict(ctx, f, s, batch); err != nil {
-			return err
+			return false, err
 		}
 		batch = nil
 	}
-	return w.evict(ctx, f, s, batch)
+	if err := w.evict(ctx, f, s, batch); err != nil {
+		return false, err
+	}
+	return passed < blocks, nil
 }
 
 func (w *sweep) evict(ctx context.Context, f *File, s segment, batch []pg.BlockNumber) error {
