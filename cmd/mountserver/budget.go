@@ -17,7 +17,7 @@ const (
 	coolDownTo      = 65 // hot pages count as cold as far as that needs, once the mount is tight
 	tightAbove      = 70 // the base moves beyond the last checkpoint, and WAL is received only as replay needs it
 	behindAbove     = 80 // hot pages are evicted if the cold ones cannot be
-	fullAbove       = 88 // replay and writes of pages wait for eviction
+	fullAbove       = 88 // replay waits for eviction, and writes of pages are slowed down
 	growthPerPass   = 1  // above that, while nothing can be evicted
 	moveShare       = 5  // pages that one move of the base fetches
 	cacheUpTo       = 85 // the cache takes unused space up to this share
@@ -36,11 +36,13 @@ const (
 	lifted                     // the limit no longer applies
 )
 
-// budget slows down a server that writes faster than pages are evicted. It implements fusefs.Limiter.
+// budget slows down a server that writes faster than pages are evicted. It implements fusefs.Limiter and
+// fusefs.Reserver.
 type budget struct {
 	limit    atomic.Int64
 	pressure chan struct{} // asks the evictor for a pass
 	replay   replayWatch
+	pacer    pacer
 	throttle primaryThrottle
 	cache    cacheSizer
 
@@ -63,6 +65,7 @@ type storage interface {
 func newBudget(limit int64) *budget {
 	b := &budget{pressure: make(chan struct{}, 1), replay: replayWatch{startup: map[uint32]bool{}}}
 	b.limit.Store(limit)
+	b.pacer.budget = b
 	b.throttle.budget = b
 	b.cache.budget = b
 	b.cache.reserved.Store(cacheShare)
@@ -106,8 +109,9 @@ func (b *budget) evicted() int64 {
 
 // share returns a part of the limit, after setting two WAL segments aside. They appear at once and cannot be delayed: the
 // one that the WAL receiver creates next, and the one that a checkpoint preallocates.
-func (b *budget) share(percent int64) int64 {
-	limit := b.limit.Load()
+func (b *budget) share(percent int64) int64 { return b.shareOf(b.limit.Load(), percent) }
+
+func (b *budget) shareOf(limit, percent int64) int64 {
 	return (limit - min(2*b.segmentSize.Load(), limit/4)) / 100 * percent
 }
 
@@ -129,7 +133,7 @@ func (b *budget) above(percent int64) bool { return b.used() > b.share(percent) 
 
 const (
 	delayPoll = 10 * time.Millisecond
-	// longestPageDelay bounds the delay of one write, because a process that waits for it cannot be killed.
+	// longestPageDelay bounds how long writes of pages are slowed down in vain.
 	longestPageDelay = 15 * time.Second
 	// checkpointDelay is the delay of replay at each segment while only a checkpoint can free space. That needs more WAL.
 	checkpointDelay = 500 * time.Millisecond
@@ -158,7 +162,7 @@ func (b *budget) Open(cancel <-chan struct{}, path string, pid uint32, writable 
 //
 // If waiting can never help, all writes fail as on a full disk. That stops a standby, and keeps it from starting again,
 // so that it does not answer with ever older rows. A primary's writes never fail here, and its WAL never waits.
-func (b *budget) Write(cancel <-chan struct{}, path string, _ int) error {
+func (b *budget) Write(cancel <-chan struct{}, path string, bytes int) error {
 	b.active.Store(true)
 	if b.outcome() == progressing && b.above(evictAbove) {
 		signal(b.pressure)
@@ -166,14 +170,14 @@ func (b *budget) Write(cancel <-chan struct{}, path string, _ int) error {
 	defer b.cache.giveWay()
 	if b.primary.Load() {
 		if isBulk(path) {
-			b.throttle.admit()
+			b.throttle.admit(bytes)
 		}
 		return nil
 	}
 	if segment, ok := segmentNameOf(path); ok {
 		b.admitWAL(cancel, segment)
 	} else if isBulk(path) {
-		b.admitPages()
+		b.admitPages(bytes)
 	}
 	if b.refuses() {
 		return syscall.ENOSPC
@@ -204,20 +208,26 @@ func (b *budget) admitWAL(cancel <-chan struct{}, segment segmentName) {
 	})
 }
 
-// admitPages waits while the mount is full. A little passes after each attempt that found nothing to evict, and after the
-// longest delay, so that a shutdown or a promotion can finish.
-func (b *budget) admitPages() {
-	b.delay(nil, func(waited time.Duration) bool {
-		if !b.above(fullAbove) || b.used() <= b.allowance.Load() {
-			return false
-		}
-		if waited >= longestPageDelay {
-			b.allowGrowth()
-			return false
-		}
-		signal(b.pressure)
-		return true
-	})
+// admitPages paces writes while the mount is full. A little passes freely after each attempt that found nothing to evict,
+// and whenever the delays have not helped, so that a shutdown or a promotion can finish.
+func (b *budget) admitPages(bytes int) {
+	if b.refuses() {
+		return
+	}
+	ceiling := max(b.share(fullAbove), b.allowance.Load())
+	if b.pacer.pace(bytes, ceiling) != helpful {
+		b.allowGrowth()
+	}
+}
+
+// Reserve implements fusefs.Reserver. It is what a full mount has left of its limit, or of a smaller disk. That covers the
+// pages that may be written beside the temporary files, and two further WAL segments.
+func (b *budget) Reserve(disk int64) int64 {
+	if b.outcome() == lifted {
+		return 0
+	}
+	size := min(b.limit.Load(), disk)
+	return size - b.shareOf(size, fullAbove)
 }
 
 // isBulk reports whether a path is that of a relation or a temporary file, unlike pg_internal.init, which a login writes.

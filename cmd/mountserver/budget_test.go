@@ -43,8 +43,11 @@ func TestWhoWaits(t *testing.T) {
 			return nil
 		}
 	}
-	twoPages := func(b *budget, _ <-chan struct{}) error {
-		return errors.Join(b.Write(nil, "base/5/16384", 1), b.Write(nil, "base/5/16384", 1))
+	manyPages := func(b *budget, _ <-chan struct{}) (err error) {
+		for range 10_000 {
+			err = errors.Join(err, b.Write(nil, "base/5/16384", 1))
+		}
+		return err
 	}
 	receive := write(walFile(1, 10))
 	for name, c := range map[string]struct {
@@ -65,8 +68,8 @@ func TestWhoWaits(t *testing.T) {
 		"a promotion can finish":           {write(walFile(2, 10)), 9, 95, stalled, 0, nil},
 		"WAL can be archived":              {read(archiverPID), 3, 120, stalled, 0, nil},
 		"a checkpoint can finish":          {write("global/pg_control"), 3, 120, stalled, 0, nil},
-		"pages wait for eviction":          {write("base/5/16384"), 3, 95, progressing, longestPageDelay, nil},
-		"a shutdown can finish":            {twoPages, 3, 95, stalled, longestPageDelay, nil},
+		"pages wait for eviction":          {write("base/5/16384"), 3, 95, progressing, longestWriteDelay, nil},
+		"a shutdown can finish":            {manyPages, 3, 95, stalled, longestPageDelay + longestWriteDelay, nil},
 		"a login can finish":               {write("base/5/pg_internal.init.7"), 3, 95, stalled, 0, nil},
 		"nothing can be evicted":           {write("base/5/16384"), 3, 95, exhausted, 0, nil},
 		"stranded, with room":              {receive, 9, 80, stranded, 0, nil},

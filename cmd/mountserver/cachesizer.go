@@ -25,6 +25,10 @@ func (c *cacheSizer) protected(s storage) int64 {
 func (c *cacheSizer) fit() {
 	c.fitting.Lock()
 	defer c.fitting.Unlock()
+	c.fitLocked()
+}
+
+func (c *cacheSizer) fitLocked() {
 	s := c.budget.storage.Load()
 	if s == nil || c.budget.outcome() == lifted {
 		return
@@ -34,10 +38,13 @@ func (c *cacheSizer) fit() {
 	(*s).LimitCache(max(c.budget.share(cacheUpTo)-files, c.protected(*s)))
 }
 
-// giveWay is fit if the files have grown.
+// giveWay is fit if the files have grown. It is part of a write, and so does not wait for another fit, which can take
+// long after the limit was reduced.
 func (c *cacheSizer) giveWay() {
 	s := c.budget.storage.Load()
-	if s != nil && (*s).FileBytes() > c.files.Load()+min(c.budget.share(1), maxCacheStep) {
-		c.fit()
+	grown := s != nil && (*s).FileBytes() > c.files.Load()+min(c.budget.share(1), maxCacheStep)
+	if grown && c.fitting.TryLock() {
+		defer c.fitting.Unlock()
+		c.fitLocked()
 	}
 }

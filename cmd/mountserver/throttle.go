@@ -1,15 +1,15 @@
 package mountserver
 
 import (
+	"math"
 	"sync"
-	"time"
 )
 
 // writeRoom is the share of the limit that a primary may always write beyond what cannot be evicted.
 const writeRoom = fullAbove - behindAbove
 
-// primaryThrottle delays a primary's writes of pages, but only while eviction can help. They wait above a ceiling, which is
-// the highest of:
+// primaryThrottle delays a primary's writes of pages, but only while eviction can help. They are paced above a ceiling,
+// which is the highest of:
 //
 //   - the share at which a mount is full;
 //   - what eviction cannot free, such as WAL and temporary files, plus writeRoom;
@@ -27,30 +27,24 @@ type primaryThrottle struct {
 	evictedThen int64 // budget.evicted at that time
 }
 
-// admit returns when a page may be written.
-func (t *primaryThrottle) admit() {
-	b := t.budget
-	evicted := b.evicted()
-	b.delay(nil, func(waited time.Duration) bool {
-		switch {
-		case !t.holds():
-		case waited < longestPageDelay:
-			signal(b.pressure)
-			return true
-		case b.evicted() == evicted:
-			t.suspend()
-		default: // WAL has taken all that was freed
-			t.acceptExcess()
-		}
-		return false
-	})
+// admit returns when so many bytes of pages may be written.
+func (t *primaryThrottle) admit(bytes int) {
+	switch t.budget.pacer.pace(bytes, t.ceiling()) {
+	case futile:
+		t.suspend()
+	case outrun:
+		t.acceptExcess()
+	}
 }
 
-func (t *primaryThrottle) holds() bool {
+func (t *primaryThrottle) ceiling() int64 {
 	b := t.budget
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return !t.suspended && b.used() > max(b.share(fullAbove), t.unevictable+b.share(writeRoom), t.remainingExcess())
+	if t.suspended {
+		return math.MaxInt64
+	}
+	return max(b.share(fullAbove), t.unevictable+b.share(writeRoom), t.remainingExcess())
 }
 
 // remainingExcess requires t.mu.

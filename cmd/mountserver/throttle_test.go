@@ -1,12 +1,15 @@
 package mountserver
 
 import (
+	"sync"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"everpage/pageapi/fusefs"
 	"everpage/pageapi/overlay"
+	"everpage/wal/pg"
 )
 
 type fakeStorage struct{ files, evicted, hot, capacity atomic.Int64 }
@@ -31,6 +34,31 @@ func (s *fakeStorage) evict(bytes int64) {
 	s.evicted.Add(bytes)
 }
 
+const tableFile = "base/5/16384"
+
+// timeWrite returns the delay of a page's write.
+func timeWrite(t *testing.T, b *budget, path string) time.Duration {
+	began := time.Now()
+	must(t, b.Write(nil, path, pg.BlockSize))
+	return time.Since(began)
+}
+
+// slowedFor writes until a write passes at once, and returns the time that has taken. No single write may wait long.
+func slowedFor(t *testing.T, b *budget, path string) (total time.Duration) {
+	t.Helper()
+	for total < time.Hour {
+		delay := timeWrite(t, b, path)
+		if delay > longestWriteDelay {
+			t.Errorf("a write has held the inode lock for %s", delay)
+		}
+		if delay == 0 {
+			break
+		}
+		total += delay
+	}
+	return total
+}
+
 func TestPrimaryWaitsOnlyWhileEvictionHelps(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := standbyBudget(3, 0, stranded)
@@ -42,45 +70,105 @@ func TestPrimaryWaitsOnlyWhileEvictionHelps(t *testing.T) {
 		}
 		write := func(situation, path string, want time.Duration) {
 			t.Helper()
-			began := time.Now()
-			must(t, b.Write(nil, path, 1))
-			if waited := time.Since(began); waited != want {
-				t.Errorf("%s: waited %s, want %s", situation, waited, want)
+			if waited := slowedFor(t, b, path); waited.Truncate(time.Second) != want || (want == 0 && waited > 0) {
+				t.Errorf("%s: slowed down for %s, want %s", situation, waited, want)
 			}
 		}
-		const table = "base/5/16384"
 
 		growTo(95)
 		write("WAL", walFile(1, 10), 0)
 		evictSoon(20)
-		write("eviction works", table, time.Second)
+		write("eviction works", tableFile, time.Second)
 
 		growTo(95)
-		write("an outage begins", table, longestPageDelay)
+		write("an outage begins", tableFile, longestPageDelay)
 		growTo(300)
-		write("the outage lasts", table, 0)
+		write("the outage lasts", tableFile, 0)
 
 		b.throttle.resume(b.share(30))
-		write("the outage has ended", table, 0)
+		write("the outage has ended", tableFile, 0)
 		growTo(310)
 		evictSoon(10)
-		write("the excess shrinks", table, time.Second)
+		write("the excess shrinks", tableFile, time.Second)
 
 		s.evict(b.share(250))
 		b.throttle.resume(b.share(30))
 		growTo(95)
 		evictSoon(20)
-		write("the limit holds again", table, time.Second)
+		write("the limit holds again", tableFile, time.Second)
+
+		growTo(95)
+		evictSoon(1)
+		write("WAL takes what is evicted", tableFile, longestPageDelay)
+		if b.throttle.isSuspended() {
+			t.Error("the throttle is suspended although eviction works")
+		}
 
 		growTo(150)
 		b.throttle.resume(b.share(145))
-		write("a slot retains WAL", table, 0)
+		write("a slot retains WAL", tableFile, 0)
 
 		growTo(60)
 		b.throttle.resume(b.share(10))
 		b.resize(b.limit.Load() / 4)
-		write("the limit was reduced", table, 0)
+		write("the limit was reduced", tableFile, 0)
 	})
+}
+
+func TestLimitHoldsUnderABulkLoad(t *testing.T) {
+	for name, c := range map[string]struct {
+		limit   int64
+		writers int
+		evicted int64 // by each pass
+		every   time.Duration
+	}{
+		"the smallest limit":     {96 << 20, 1, 32 << 20, 10 * time.Second},
+		"several tables":         {96 << 20, 16, 32 << 20, 10 * time.Second},
+		"steady, slow eviction":  {1 << 30, 1, 128 << 10, time.Second},
+		"several tables, steady": {1 << 30, 4, 1 << 20, time.Second},
+	} {
+		for _, primary := range []bool{true, false} {
+			synctest.Test(t, func(t *testing.T) {
+				b := newBudget(c.limit)
+				b.primary.Store(primary)
+				s := watchFake(b)
+				s.grow(b.share(fullAbove) - b.used())
+				end := time.Now().Add(2 * time.Minute)
+				var load sync.WaitGroup
+				for range c.writers {
+					load.Go(func() {
+						for time.Now().Before(end) && b.used() <= c.limit {
+							if delay := timeWrite(t, b, tableFile); delay > time.Duration(c.writers)*longestWriteDelay {
+								t.Errorf("%s: a write has held the inode lock for %s", name, delay)
+							}
+							s.grow(pg.BlockSize)
+						}
+					})
+				}
+				var peak int64
+				for time.Now().Before(end) {
+					time.Sleep(c.every)
+					peak = max(peak, b.used())
+					s.evict(c.evicted)
+				}
+				load.Wait()
+				if peak > b.share(95) || peak < b.share(fullAbove) {
+					t.Errorf("%s, primary %t: the mount has reached %d %% of its limit", name, primary, peak/b.share(1))
+				}
+			})
+		}
+	}
+}
+
+func TestReserveFollowsTheSmallerOfLimitAndDisk(t *testing.T) {
+	const segment, size = 1000, 100_000
+	b := newBudget(size + 2*segment)
+	b.segmentSize.Store(segment)
+	for disk, want := range map[int64]int64{10 * size: 12_000 + 2*segment, size/2 + 2*segment: 6_000 + 2*segment} {
+		if got := fusefs.Reserver(b).Reserve(disk); got != want {
+			t.Errorf("%d bytes of %d are reserved, want %d", got, disk, want)
+		}
+	}
 }
 
 func TestCacheTakesWhatTheFilesLeave(t *testing.T) {
@@ -89,7 +177,7 @@ func TestCacheTakesWhatTheFilesLeave(t *testing.T) {
 	s.hot.Store(b.share(40))
 	for _, c := range []struct{ files, cache int64 }{{10, 75}, {50, 35}, {67, cacheShare}} {
 		s.files.Store(b.share(c.files))
-		must(t, b.Write(nil, "base/5/16384", 1))
+		must(t, b.Write(nil, tableFile, 1))
 		if got := s.capacity.Load(); got != b.share(c.cache) {
 			t.Errorf("beside %d %% of files, the cache gets %d %%, want %d", c.files, got/b.share(1), c.cache)
 		}

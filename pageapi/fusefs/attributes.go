@@ -46,7 +46,9 @@ func (t *tree) attributesOf(n *node) attributes {
 
 // GetAttr implements fuse.RawFileSystem.
 func (t *tree) GetAttr(_ <-chan struct{}, in *fuse.GetAttrIn, out *fuse.AttrOut) fuse.Status {
-	return t.getAttr(t.node(in.NodeId), out)
+	n := t.node(in.NodeId)
+	t.examined(n)
+	return t.getAttr(n, out)
 }
 
 func (t *tree) getAttr(n *node, out *fuse.AttrOut) fuse.Status {
@@ -63,7 +65,9 @@ func (t *tree) getAttr(n *node, out *fuse.AttrOut) fuse.Status {
 func (t *tree) SetAttr(_ <-chan struct{}, in *fuse.SetAttrIn, out *fuse.AttrOut) fuse.Status {
 	n := t.node(in.NodeId)
 	if size, ok := in.GetSize(); ok {
-		if err := n.file.Truncate(int64(size)); err != nil {
+		ctx, leave := t.fs.callers.enter(in.Pid)
+		defer leave()
+		if err := n.file.TruncateContext(ctx, int64(size)); err != nil {
 			return status(err)
 		}
 	}

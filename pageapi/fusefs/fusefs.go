@@ -10,6 +10,7 @@ import (
 	"os"
 	"path/filepath"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"everpage/pageapi/datadir"
@@ -22,8 +23,10 @@ import (
 type FS struct {
 	dir         *overlay.Dir
 	o           Options
-	tag         uint32         // see inodeNumber
-	passthrough bool           // is worth trying
+	tag         uint32      // see inodeNumber
+	passthrough bool        // is worth trying
+	synced      atomic.Bool // the server has synced a file
+	callers     callers
 	served      sync.WaitGroup // the servers of all mount points, and the functions of Go
 
 	wanted  *period // ends when the data directory should be unmounted
@@ -68,6 +71,7 @@ func Mount(ctx context.Context, pages datadir.BlockReader, o Options) (*FS, erro
 	f := &FS{
 		dir: d, o: o, tag: tagOf(o.Label), passthrough: os.Geteuid() == 0 && o.Throttle == nil,
 		trees: new(treeSet), wanted: newPeriod(ctx), mounted: newPeriod(context.WithoutCancel(ctx)),
+		callers: callers{waiting: map[*caller]bool{}},
 	}
 	if err := f.serveAll(); err != nil {
 		f.detach()
@@ -76,6 +80,7 @@ func Mount(ctx context.Context, pages datadir.BlockReader, o Options) (*FS, erro
 		return nil, errors.Join(err, f.Wait())
 	}
 	f.Go(f.flush)
+	f.Go(f.callers.releaseKilled)
 	f.Go(f.unmountWhenWanted)
 	context.AfterFunc(f.mounted, func() { _ = f.Wait() }) // it closes the overlay, and keeps the error
 	return f, nil

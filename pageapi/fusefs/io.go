@@ -33,6 +33,12 @@ type opens struct {
 	bypassed bool  // it has been passed through, so the pages that the kernel has cached may be stale
 }
 
+func (o *opens) arePassedThrough() bool {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	return o.backing != 0
+}
+
 // Open implements fuse.RawFileSystem.
 func (t *tree) Open(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenOut) fuse.Status {
 	n := t.node(in.NodeId)
@@ -102,39 +108,62 @@ func (t *tree) Flush(<-chan struct{}, *fuse.FlushIn) fuse.Status { return fuse.E
 
 // Read implements fuse.RawFileSystem.
 func (t *tree) Read(_ <-chan struct{}, in *fuse.ReadIn, buf []byte) (fuse.ReadResult, fuse.Status) {
-	f := t.node(in.NodeId).file
-	read := f.ReadAt
-	if t.fs.o.Wait == 0 && isReadAhead(in) {
-		read = f.ReadAhead
-	}
-	n, err := read(buf, int64(in.Offset))
+	n, err := t.read(in, buf)
 	if err != nil && err != io.EOF {
 		return nil, status(err)
 	}
 	return fuse.ReadResultData(buf[:n]), fuse.OK
 }
 
+func (t *tree) read(in *fuse.ReadIn, buf []byte) (int, error) {
+	f := t.node(in.NodeId).file
+	if t.fs.o.Wait == 0 && isReadAhead(in) {
+		return f.ReadAhead(buf, int64(in.Offset))
+	}
+	ctx, leave := t.fs.callers.enter(in.Pid)
+	defer leave()
+	return f.ReadAtContext(ctx, buf, int64(in.Offset))
+}
+
 // isReadAhead reports whether the kernel tolerates the failure of a read. It then requests each page of memory that a
 // process needs by itself.
 //
 // Such a read must not wait for as long as the nodes are away. The kernel keeps all of its pages locked, including local
-// ones, and a write to one of them holds up all writes to the file.
+// ones, and a write to one of them holds up all writes and queries of the file.
 func isReadAhead(in *fuse.ReadIn) bool {
 	return int(in.Size) > os.Getpagesize() && in.Flags&unix.O_DIRECT == 0
 }
 
 // Write implements fuse.RawFileSystem. A write that was stored only in part fails.
 func (t *tree) Write(cancel <-chan struct{}, in *fuse.WriteIn, data []byte) (uint32, fuse.Status) {
-	f := t.node(in.NodeId).file
-	err := t.admit(cancel, f, len(data))
-	if err == nil {
-		_, err = f.WriteAt(data, int64(in.Offset))
-	}
-	if err != nil {
+	if err := t.write(cancel, in, data); err != nil {
 		t.invalidate(in.NodeId, int64(in.Offset), int64(len(data)))
 		return 0, status(err)
 	}
 	return uint32(len(data)), fuse.OK
+}
+
+// admittedAtOnce is the part of a write for which a Limiter is asked. Its delays are short, and would not slow down a tool
+// that copies files in large requests otherwise.
+const admittedAtOnce = 32 << 10
+
+func (t *tree) write(cancel <-chan struct{}, in *fuse.WriteIn, data []byte) error {
+	n := t.node(in.NodeId)
+	if err := t.checkReserve(n.file, int64(in.Offset), int64(len(data))); err != nil {
+		return err
+	}
+	for part := range slices.Chunk(data, admittedAtOnce) {
+		if err := t.admit(cancel, n.file, len(part)); err != nil {
+			return err
+		}
+	}
+	ctx, leave := t.fs.callers.enter(in.Pid)
+	defer leave()
+	if _, err := n.file.WriteAtContext(ctx, data, int64(in.Offset)); err != nil {
+		return err
+	}
+	t.wrote(n, len(data))
+	return nil
 }
 
 // invalidationWait bounds how long a failed write waits for invalidate.
@@ -177,7 +206,10 @@ func (t *tree) Fsync(_ <-chan struct{}, in *fuse.FsyncIn) fuse.Status {
 		t.sweep.lockSynced(in.Pid)
 		return fuse.OK
 	}
-	return status(f.Sync(in.FsyncFlags&1 != 0))
+	t.fs.synced.Store(true)
+	ctx, leave := t.fs.callers.enter(in.Pid)
+	defer leave()
+	return status(f.SyncContext(ctx, in.FsyncFlags&1 != 0))
 }
 
 // Fallocate implements fuse.RawFileSystem.
@@ -186,8 +218,13 @@ func (t *tree) Fallocate(cancel <-chan struct{}, in *fuse.FallocateIn) fuse.Stat
 		return fuse.Status(syscall.EOPNOTSUPP)
 	}
 	f := t.node(in.NodeId).file
+	if err := t.checkReserve(f, int64(in.Offset), int64(in.Length)); err != nil {
+		return status(err)
+	}
 	if err := t.admit(cancel, f, int(in.Length)); err != nil {
 		return status(err)
 	}
-	return status(f.Allocate(int64(in.Offset), int64(in.Length), in.Mode != 0))
+	ctx, leave := t.fs.callers.enter(in.Pid)
+	defer leave()
+	return status(f.AllocateContext(ctx, int64(in.Offset), int64(in.Length), in.Mode != 0))
 }

@@ -38,8 +38,16 @@ type Options struct {
 type Limiter interface {
 	// Open is called before an existing file is opened. pid is 0 for a process of an unrelated PID namespace.
 	Open(cancel <-chan struct{}, path string, pid uint32, writable bool)
-	// Write is called before bytes are written or allocated. An error refuses that.
+	// Write is called before bytes are written or allocated. An error refuses that. Linux holds the file's inode lock
+	// meanwhile, so the delay for a relation must be short. A large write is announced in several parts.
 	Write(cancel <-chan struct{}, path string, bytes int) error
+}
+
+// Reserver is a Limiter that keeps temporary files from filling the disk.
+type Reserver interface {
+	Limiter
+	// Reserve returns the bytes that they must leave free on a file system of the given size.
+	Reserve(disk int64) int64
 }
 
 // Throttle is the predecessor of Limiter. It can delay a server, by not returning.

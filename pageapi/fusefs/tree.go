@@ -50,6 +50,8 @@ type node struct {
 	file    *overlay.File // of a regular file
 	path    string        // of anything else
 	opens   opens
+
+	writeback writeback
 }
 
 func newTree(f *FS, rootPath string, tablespace pg.Oid) *tree {

@@ -43,6 +43,8 @@ type file interface {
 	chtimes(accessed, modified time.Time) error
 	Sync() error
 	syncData() error
+	writeBack() error // waits for the disk to take the written pages, but does not make them durable
+	startWriteback(offset, n int64)
 	uncache() // has the kernel write the file's pages, and drop those that are written
 	stat() (syscall.Stat_t, error)
 	Fd() uintptr
@@ -147,6 +149,8 @@ func (f rootFile) WriteAt(p []byte, offset int64) (written int, err error) {
 }
 
 func (f rootFile) syncData() error { return waldisk.SyncData(f.File) }
+
+func (f rootFile) startWriteback(offset, n int64) { waldisk.StartWriteback(f.File, offset, n) }
 
 func (f rootFile) uncache() { waldisk.Uncache(f.File) }
 

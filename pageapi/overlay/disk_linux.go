@@ -1,6 +1,7 @@
 package overlay
 
 import (
+	"errors"
 	"fmt"
 	"os"
 	"path"
@@ -43,6 +44,14 @@ func (d rootDisk) chtimes(name string, accessed, modified time.Time) error {
 
 func (f rootFile) chtimes(accessed, modified time.Time) error {
 	return unix.UtimesNano(fmt.Sprint("/proc/self/fd/", f.Fd()), []unix.Timespec{timespec(accessed), timespec(modified)})
+}
+
+func (f rootFile) writeBack() error {
+	err := unix.SyncFileRange(int(f.Fd()), 0, 0, unix.SYNC_FILE_RANGE_WRITE_AND_WAIT)
+	if errors.Is(err, errors.ErrUnsupported) || errors.Is(err, unix.EPERM) { // a sandbox lacks or filters the call
+		return nil
+	}
+	return err
 }
 
 func timespec(t time.Time) unix.Timespec {

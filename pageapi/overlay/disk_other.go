@@ -10,10 +10,11 @@ import (
 
 func (d rootDisk) rename(from, to string) error { return d.Rename(from, to) }
 
-// Special files and times matter only to a mount, which requires Linux.
+// Special files, times and early writeback matter only to a mount, which requires Linux.
 
 func (rootDisk) mknod(string, uint32) error                 { return errors.ErrUnsupported }
 func (rootDisk) chtimes(string, time.Time, time.Time) error { return errors.ErrUnsupported }
 func (rootFile) chtimes(time.Time, time.Time) error         { return errors.ErrUnsupported }
+func (rootFile) writeBack() error                           { return nil }
 func timesOf(*syscall.Stat_t) times                         { return times{} }
 func (times) storeIn(*syscall.Stat_t)                       {}

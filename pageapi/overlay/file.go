@@ -60,6 +60,13 @@ func (f *File) setPath(p string) {
 	f.inMainFork = ok && s.Fork == pg.MainFork
 }
 
+// InMainFork reports whether the file belongs to the main fork of a permanent or unlogged relation.
+func (f *File) InMainFork() bool {
+	f.mu.RLock()
+	defer f.mu.RUnlock()
+	return f.inMainFork
+}
+
 func (f *File) isGone() bool {
 	f.mu.RLock()
 	defer f.mu.RUnlock()
@@ -76,11 +83,13 @@ func (f *File) nextRun(from, end pg.BlockNumber) run {
 // blockAt returns the block that contains an offset.
 func blockAt(offset int64) pg.BlockNumber { return pg.BlockNumber(offset / pg.BlockSize) }
 
-// ReadAt implements io.ReaderAt. A short read occurs only at the end of the file, with io.EOF. The caller cannot
-// cancel it, because any signal to a server's process would do so.
-func (f *File) ReadAt(dst []byte, offset int64) (int, error) { return f.read(f.dir.ctx, dst, offset) }
+// ReadAt implements io.ReaderAt. A short read occurs only at the end of the file, with io.EOF.
+func (f *File) ReadAt(dst []byte, offset int64) (int, error) {
+	return f.ReadAtContext(f.dir.ctx, dst, offset)
+}
 
-func (f *File) read(ctx context.Context, dst []byte, offset int64) (int, error) {
+// ReadAtContext is like ReadAt, but waits for the nodes only until ctx ends.
+func (f *File) ReadAtContext(ctx context.Context, dst []byte, offset int64) (int, error) {
 	if err := f.hold(); err != nil {
 		return 0, err
 	}
@@ -182,12 +191,17 @@ func (f *File) readMissing(ctx context.Context, dst []byte, offset int64, r run,
 // WriteAt implements io.WriterAt. Exactly the bytes that it counts are stored, also after an error. A partial write to a
 // remote page fetches the page first, unless writePart takes it.
 func (f *File) WriteAt(p []byte, offset int64) (int, error) {
+	return f.WriteAtContext(f.dir.ctx, p, offset)
+}
+
+// WriteAtContext is like WriteAt, but waits for the nodes only until ctx ends.
+func (f *File) WriteAtContext(ctx context.Context, p []byte, offset int64) (int, error) {
 	if err := f.hold(); err != nil {
 		return 0, err
 	}
 	defer f.let()
 	end := offset + int64(len(p))
-	if err := f.grows(end); err != nil {
+	if err := f.grows(ctx, end); err != nil {
 		return 0, err
 	}
 	if f.isEvictable() {
@@ -207,7 +221,7 @@ func (f *File) WriteAt(p []byte, offset int64) (int, error) {
 	if taken {
 		return len(p), nil
 	}
-	if err := f.lockWithLocalEdges(offset, end); err != nil {
+	if err := f.lockWithLocalEdges(ctx, offset, end); err != nil {
 		return 0, err
 	}
 	defer f.mu.Unlock()
@@ -220,7 +234,7 @@ func (f *File) WriteAt(p []byte, offset int64) (int, error) {
 }
 
 // lockWithLocalEdges acquires f.mu at a moment when no offset lies within a remote page. After an error it is not held.
-func (f *File) lockWithLocalEdges(offsets ...int64) error {
+func (f *File) lockWithLocalEdges(ctx context.Context, offsets ...int64) error {
 	for {
 		f.mu.Lock()
 		i := slices.IndexFunc(offsets, func(offset int64) bool {
@@ -230,7 +244,7 @@ func (f *File) lockWithLocalEdges(offsets ...int64) error {
 			return nil
 		}
 		f.mu.Unlock()
-		if err := f.fetch(f.dir.ctx, blockAt(offsets[i]), 1); err != nil {
+		if err := f.fetch(ctx, blockAt(offsets[i]), 1); err != nil {
 			return err
 		}
 	}
@@ -238,7 +252,7 @@ func (f *File) lockWithLocalEdges(offsets ...int64) error {
 
 // grows is called before a file may become longer. After a loss of power it may end within a page that is at the page
 // servers. What is behind the end is zero from now on, so that page has to be local.
-func (f *File) grows(size int64) error {
+func (f *File) grows(ctx context.Context, size int64) error {
 	f.mu.RLock()
 	m := f.pages
 	within := m != nil && size > m.size && m.size%pg.BlockSize != 0 && m.isRemote(blockAt(m.size))
@@ -250,7 +264,7 @@ func (f *File) grows(size int64) error {
 	if !within {
 		return nil
 	}
-	return f.fetch(f.dir.ctx, last, 1)
+	return f.fetch(ctx, last, 1)
 }
 
 // wrote records a write in the page map, and returns how many of its bytes count. If the disk has filled up within a remote
@@ -316,7 +330,11 @@ func (f *File) fetchRun(ctx context.Context, first, end pg.BlockNumber) error {
 		return err
 	}
 	defer recycle()
-	return f.keep(r.first, pages)
+	if err := f.keep(r.first, pages); err != nil {
+		return err
+	}
+	f.startWriteback(r)
+	return nil
 }
 
 // keep makes the pages local that still lie at the page servers only.
@@ -389,14 +407,17 @@ func (f *File) make() error {
 }
 
 // Truncate sets the file's size. Truncated pages read as zeros if the file grows again.
-func (f *File) Truncate(size int64) error {
+func (f *File) Truncate(size int64) error { return f.TruncateContext(f.dir.ctx, size) }
+
+// TruncateContext is like Truncate, but waits for the nodes only until ctx ends. Only a size within a page can need them.
+func (f *File) TruncateContext(ctx context.Context, size int64) error {
 	return f.with(func() error {
-		if err := f.grows(size); err != nil {
+		if err := f.grows(ctx, size); err != nil {
 			return err
 		}
 		if size%pg.BlockSize != 0 {
 			// A page that is cut must be known to be local before it is: no crash may join the rest of it to one of the page servers.
-			if err := f.fetch(f.dir.ctx, blockAt(size), 1); err != nil {
+			if err := f.fetch(ctx, blockAt(size), 1); err != nil {
 				return err
 			}
 			if err := f.syncMap(); err != nil {
@@ -431,12 +452,18 @@ func (f *File) with(fn func() error) error {
 
 // Allocate reserves space for a part of the file, and extends it unless keepSize is set.
 func (f *File) Allocate(offset, n int64, keepSize bool) error {
-	return f.with(func() error { return f.allocate(offset, n, keepSize) })
+	return f.AllocateContext(f.dir.ctx, offset, n, keepSize)
 }
 
-func (f *File) allocate(offset, n int64, keepSize bool) error {
+// AllocateContext is like Allocate, but waits for the nodes only until ctx ends. Only a file that ends within a page can
+// need them.
+func (f *File) AllocateContext(ctx context.Context, offset, n int64, keepSize bool) error {
+	return f.with(func() error { return f.allocate(ctx, offset, n, keepSize) })
+}
+
+func (f *File) allocate(ctx context.Context, offset, n int64, keepSize bool) error {
 	if !keepSize {
-		if err := f.grows(offset + n); err != nil {
+		if err := f.grows(ctx, offset+n); err != nil {
 			return err
 		}
 	}

@@ -300,6 +300,14 @@ func (f *memFile) Sync() error {
 	return nil
 }
 
+func (f *memFile) writeBack() error {
+	f.d.mu.Lock()
+	defer f.d.mu.Unlock()
+	return f.d.syncErr
+}
+
+func (f *memFile) startWriteback(int64, int64) {}
+
 func (f *memFile) stat() (syscall.Stat_t, error) {
 	f.d.mu.Lock()
 	defer f.d.mu.Unlock()

@@ -2,7 +2,10 @@ package overlay
 
 import (
 	"context"
+	"errors"
+	"io"
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
@@ -14,13 +17,27 @@ const (
 )
 
 // ReadAhead is like ReadAt, but fails if remote pages do not arrive within a few seconds. It is for a caller that blocks
-// access to the whole range meanwhile, and that calls ReadAt for the part that is needed.
+// access to the whole range meanwhile, and that calls ReadAt for the part that is needed. After it has waited in vain,
+// it no longer waits at all until the nodes have answered a read.
 func (f *File) ReadAhead(dst []byte, offset int64) (int, error) {
-	return f.read(f.dir.readAheads.context(f.dir.ctx), dst, offset)
+	r := &f.dir.readAheads
+	if r.overdue.Load() {
+		ended, cancel := context.WithCancel(f.dir.ctx)
+		cancel()
+		return f.ReadAtContext(ended, dst, offset)
+	}
+	ctx := r.context(f.dir.ctx)
+	n, err := f.ReadAtContext(ctx, dst, offset)
+	if err != nil && !errors.Is(err, io.EOF) && ctx.Err() != nil {
+		r.overdue.Store(true)
+	}
+	return n, err
 }
 
 // readAheads bounds the duration of ReadAhead.
 type readAheads struct {
+	overdue atomic.Bool // one has timed out, and the nodes have answered no read since
+
 	mu      sync.Mutex
 	current context.Context
 	began   time.Time

@@ -83,6 +83,9 @@ func (f *File) readCached(ctx context.Context, r run, dst []byte, request *readR
 	read := func(first pg.BlockNumber, dst []byte) error {
 		began := time.Now()
 		err := f.readRemote(ctx, r.state, first, dst)
+		if err == nil {
+			f.dir.readAheads.overdue.Store(false)
+		}
 		if err == nil && cacheable && request.access != fetchAccess {
 			f.missed(ctx, first, pagesOf(int64(len(dst))))
 		}

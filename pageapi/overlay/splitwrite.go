@@ -10,7 +10,7 @@ import (
 
 // Linux can split the write of a page where the writer's memory is not mapped yet, which is common with the unaligned shared
 // buffers of PostgreSQL 15 and earlier. If the first part fetched the page, it would wait for absent nodes, and the kernel
-// would hold up all other writes to the file. An overlay that evicts therefore keeps that part in memory until the rest arrives.
+// would hold up all other writes and queries of the file. That part is therefore kept in memory until the rest arrives.
 
 // pageHead is what was written to the start of a page that is still remote.
 type pageHead struct {
@@ -32,7 +32,7 @@ func (h *pageHead) cover(dst []byte, offset int64) {
 
 // writePart takes a write that begins or continues the head of a remote page, and reports whether it was one.
 func (f *File) writePart(p []byte, offset int64) (taken bool, err error) {
-	if len(p) == 0 || len(p) >= pg.BlockSize || !f.dir.evicts() {
+	if len(p) == 0 || len(p) >= pg.BlockSize {
 		return false, nil
 	}
 	f.mu.Lock()

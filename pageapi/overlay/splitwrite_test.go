@@ -20,17 +20,21 @@ func (m *model) writeRange(want []byte, from, to int) {
 }
 
 func TestSplitWriteNeedsNoNodes(t *testing.T) {
-	m := newEvictingModel(t, randtest.New(t), false)
+	t.Run("with a limit", func(t *testing.T) { writeSplitPage(newEvictingModel(t, randtest.New(t), false)) })
+	t.Run("without one", func(t *testing.T) { writeSplitPage(newModel(t, randtest.New(t))) })
+}
+
+func writeSplitPage(m *model) {
 	m.dir.LimitCache(0)
 	want := m.read(splitFile)
-	m.pages.during = func() { t.Error("the page was fetched") }
+	m.pages.during = func() { m.Error("the page was fetched") }
 	m.writeRange(want, 0, 640)
 	m.writeRange(want, 640, 4736)
 	m.writeRange(want, 4736, pg.BlockSize)
 	m.must(m.dir.Flush())
 	m.pages.during = nil
 	if !bytes.Equal(m.read(splitFile), want) {
-		t.Error("the file lacks the write")
+		m.Error("the file lacks the write")
 	}
 }
 

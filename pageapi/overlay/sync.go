@@ -1,19 +1,25 @@
 package overlay
 
 import (
+	"context"
 	"errors"
 	"fmt"
 
 	"golang.org/x/sync/errgroup"
+
+	"everpage/wal/pg"
 )
 
 // Sync makes all writes durable: first the pages, then the map that marks them as local. After a failure to persist
 // pages, every Sync fails until the overlay is reopened, which restores the state of the last successful one.
-func (f *File) Sync(dataOnly bool) error {
+func (f *File) Sync(dataOnly bool) error { return f.SyncContext(f.dir.ctx, dataOnly) }
+
+// SyncContext is like Sync, but waits for the nodes only until ctx ends. Only a page that was written in part needs them.
+func (f *File) SyncContext(ctx context.Context, dataOnly bool) error {
 	if f.pristine.Load() { // a server in recovery syncs every file at its start, and need not wait for hydration
 		return nil
 	}
-	if err := f.completeHead(f.dir.ctx); err != nil {
+	if err := f.completeHead(ctx); err != nil {
 		return err
 	}
 	return f.syncAll(dataOnly)
@@ -59,11 +65,7 @@ func (f *File) sync(dataOnly bool) error {
 		flush = local.syncData
 	}
 	if err := flush(); err != nil {
-		f.failed = fmt.Errorf("could not fsync %s, so its contents on disk are unknown until the overlay is mounted again: %w", name, err)
-		f.mu.Lock()
-		f.dirty = true // the File must not be dropped, or reads would return older pages and the next Sync would succeed
-		f.mu.Unlock()
-		f.dir.fail(f.failed)
+		f.failSyncs(err)
 		return f.failed
 	}
 	if now == nil {
@@ -81,6 +83,48 @@ func (f *File) sync(dataOnly bool) error {
 	}
 	f.markDirty()
 	return err
+}
+
+// failSyncs records that the disk has failed to store pages. f.syncing is held.
+func (f *File) failSyncs(cause error) {
+	f.failed = fmt.Errorf("could not fsync %s, so its contents on disk are unknown until the overlay is mounted again: %w", f.Path(), cause)
+	f.mu.Lock()
+	f.dirty = true // the File must not be dropped, or reads would return older pages and the next Sync would succeed
+	f.mu.Unlock()
+	f.dir.fail(f.failed)
+}
+
+// WriteBack returns when the disk has taken what was written so far. That makes nothing durable, but leaves little for the
+// next Sync. The kernel reports a failure only once, so one that is seen here counts as that of a Sync.
+func (f *File) WriteBack() {
+	if f.hold() != nil { // the next Sync reports that
+		return
+	}
+	defer f.let()
+	f.syncing.Lock()
+	defer f.syncing.Unlock()
+	local := f.localFile()
+	if local == nil || f.failed != nil {
+		return
+	}
+	if err := local.writeBack(); err != nil {
+		f.failSyncs(err)
+	}
+}
+
+// startWriteback sends fetched pages on their way to the disk, so that the server's next fsync does not wait for them. The
+// file is in use.
+func (f *File) startWriteback(r run) {
+	if local := f.localFile(); local != nil {
+		local.startWriteback(int64(r.first)*pg.BlockSize, int64(r.n)*pg.BlockSize)
+	}
+}
+
+// localFile returns the overlay's file, or nil if there is none. It stays open while the file is in use.
+func (f *File) localFile() file {
+	f.mu.RLock()
+	defer f.mu.RUnlock()
+	return f.local
 }
 
 // saveMap makes the map durable that tells of synced pages.
