@@ -30,6 +30,7 @@ var (
 type smallPrimary struct {
 	storm    // its site, server and only entry of servers are those of the current primary
 	load     *auditedLoad
+	reader   *cachedReader
 	store    *s3test.Server
 	nodeArgs [][]string
 	machine  *primaryMachine
@@ -64,6 +65,7 @@ func newSmallPrimary(t *testing.T, major int) *smallPrimary {
 	p.spare = newPrimaryMachine(t, p.node, p.primary)
 	t.Cleanup(p.logCluster)
 	p.load = startSweepingLoad(t, p.primary.ConnString("postgres"), p.random.Uint64())
+	p.reader = startCachedReader(p.load)
 	noError(t, p.load.verdict(t))
 	noError(t, p.primary.Stop(withPatience(t), pgtest.Fast))
 	p.takeOver()
@@ -142,6 +144,8 @@ func (p *smallPrimary) run(schedule []primaryFault) {
 		noError(t, p.load.verdict(t))
 		p.checkLog(fault.forbidden)
 		p.awaitBase()
+		recent, longest := p.reader.takeRecent()
+		t.Logf("the longest read of a cached row took %s, and %s in the whole test so far", recent, longest)
 		if t.Failed() {
 			t.FailNow()
 		}

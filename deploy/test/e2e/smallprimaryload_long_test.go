@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -83,7 +84,7 @@ func createSweptTables(t *testing.T, s *pgtest.Server) {
 	}
 }
 
-// startSweepingLoad starts a slow auditedLoad that also changes about 1 MB of pages a second.
+// startSweepingLoad starts a slow auditedLoad that also changes about 2 MB of pages a second.
 func startSweepingLoad(t *testing.T, conninfo string, seed uint64) *auditedLoad {
 	l := &auditedLoad{name: "primary", conninfo: conninfo, clients: ledger.NewClients(t.Context())}
 	t.Cleanup(l.clients.Stop)
@@ -91,7 +92,7 @@ func startSweepingLoad(t *testing.T, conninfo string, seed uint64) *auditedLoad 
 		l.repeat(150*time.Millisecond, l.commits.Record(countInHotRow))
 	}
 	l.repeat(time.Second, l.audit)
-	l.repeat(500*time.Millisecond, func(ctx context.Context, conn *pgx.Conn) error {
+	l.repeat(250*time.Millisecond, func(ctx context.Context, conn *pgx.Conn) error {
 		_, err := conn.Exec(ctx, "select sweep()")
 		return err
 	})
@@ -106,6 +107,46 @@ func startSweepingLoad(t *testing.T, conninfo string, seed uint64) *auditedLoad 
 		return err // a new session ends a failed transaction
 	})
 	return l
+}
+
+// cachedReader keeps reading the same rows of two tables that the load writes.
+type cachedReader struct {
+	mu      sync.Mutex
+	recent  time.Duration // the longest read since the last call of takeRecent
+	longest time.Duration
+}
+
+// startCachedReader adds that client to a load. Its first read in each session caches the rows, and does not count.
+func startCachedReader(l *auditedLoad) *cachedReader {
+	r := new(cachedReader)
+	var warm *pgx.Conn
+	l.repeat(50*time.Millisecond, func(ctx context.Context, conn *pgx.Conn) error {
+		began := time.Now()
+		if err := requireTrue(ctx, conn, "select count(*) = 1 from wide join hot using (id) where id = 1"); err != nil {
+			return err
+		}
+		if conn == warm {
+			r.record(time.Since(began))
+		}
+		warm = conn
+		return nil
+	})
+	return r
+}
+
+func (r *cachedReader) record(wait time.Duration) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.recent = max(r.recent, wait.Round(time.Millisecond))
+	r.longest = max(r.longest, r.recent)
+}
+
+// takeRecent returns the longest read since its last call, and the longest of all.
+func (r *cachedReader) takeRecent() (recent, longest time.Duration) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	recent, r.recent = r.recent, 0
+	return recent, r.longest
 }
 
 // mixedWriter changes one table for a while, so that the others fall out of use and are evicted.
