@@ -54,7 +54,7 @@ func (b *bench) smallPrimary(ctx context.Context) (err error) {
 }
 
 func (r smallPrimaryRun) compare(ctx context.Context) error {
-	if err := r.prepare(ctx); err != nil {
+	if err := r.prepareTakeOver(ctx, primaryMaxWAL); err != nil {
 		return err
 	}
 	plain, err := r.runLoads(ctx, 0)
@@ -79,14 +79,15 @@ func (r smallPrimaryRun) compare(ctx context.Context) error {
 	return r.addMemory("small primary")
 }
 
-func (r smallPrimaryRun) prepare(ctx context.Context) error {
+// prepareTakeOver exports orders for bulk loads, and attaches the primary.
+func (r *mountRun) prepareTakeOver(ctx context.Context, maxWAL string) error {
 	if err := r.primary.MakeDir(filepath.Dir(r.exportFile())); err != nil {
 		return err
 	}
 	if _, err := r.primary.SQL(ctx, "postgres", fmt.Sprintf("copy (table orders limit %d) to '%s'", exportedOrders, r.exportFile())); err != nil {
 		return err
 	}
-	if err := r.reconfigure(ctx, "reset all", "set max_wal_size = '"+primaryMaxWAL+"'", "set synchronous_standby_names = 'node1'"); err != nil {
+	if err := r.reconfigure(ctx, "reset all", "set max_wal_size = '"+maxWAL+"'", "set synchronous_standby_names = 'node1'"); err != nil {
 		return err
 	}
 	progress("primary: backing up %s", r.size)
@@ -96,7 +97,12 @@ func (r smallPrimaryRun) prepare(ctx context.Context) error {
 	if err := r.node.call(ctx, nil, "backup", "now"); err != nil {
 		return err
 	}
-	return uncache(r.primary.DataDir()) // the cap would not count these pages
+	return uncache(r.primary.DataDir()) // a memory cap would not count these pages
+}
+
+// takeOver starts a small successor of the lost primary.
+func (r *mountRun) takeOver(ctx context.Context, limit int64) error {
+	return r.startMounted(ctx, r.primary, "--in-place", "--take-over", "--disk", fmt.Sprint(limit>>20, "MB"))
 }
 
 // measureMoves replaces the primary several times by a small one.
@@ -115,7 +121,7 @@ func (r smallPrimaryRun) measureMoves(ctx context.Context) error {
 		}
 		settle()
 		began := time.Now()
-		if err := r.startMounted(ctx, r.primary, "--in-place", "--take-over", "--disk", fmt.Sprint(primaryDisk>>20, "MB")); err != nil {
+		if err := r.takeOver(ctx, primaryDisk); err != nil {
 			return err
 		}
 		if err := seconds.add(secondsToAnswer(ctx, began, r.primary, firstUpdate, want)); err != nil {
@@ -217,21 +223,33 @@ func loggedP99(dir string) (float64, error) {
 
 func (r smallPrimaryRun) bulkBytes() float64 { return 5 * primaryDisk * r.share }
 
-// runBulkLoad loads a new table in one transaction, and drops it again.
-func (r smallPrimaryRun) runBulkLoad(ctx context.Context, into *loadResult) error {
-	info, err := os.Stat(r.exportFile())
+const createUnvacuumed = createLoaded + " with (autovacuum_enabled = off)"
+
+// runBulkLoad loads a new table, and drops it again.
+func (r smallPrimaryRun) runBulkLoad(ctx context.Context, into *loadResult) (err error) {
+	if _, err := r.primary.SQL(ctx, "postgres", createUnvacuumed); err != nil {
+		return err
+	}
+	into.rate, err = r.repeatExport(ctx, r.bulkBytes())
 	if err != nil {
 		return err
 	}
-	copies := slices.Repeat([]string{fmt.Sprintf("copy loaded from '%s'", r.exportFile())}, int(r.bulkBytes()/float64(info.Size()))+1)
-	began := time.Now()
-	_, err = r.primary.SQL(ctx, "postgres", createLoaded+" with (autovacuum_enabled = off)", strings.Join(copies, "; "), "checkpoint")
-	if err != nil {
-		return err
-	}
-	into.rate = float64(len(copies)) * float64(info.Size()) / 1e6 / time.Since(began).Seconds()
 	_, err = r.primary.SQL(ctx, "postgres", "drop table loaded")
 	return err
+}
+
+// repeatExport copies so many bytes into the table loaded in one transaction, and returns the megabytes per second.
+func (r *mountRun) repeatExport(ctx context.Context, bytes float64) (float64, error) {
+	info, err := os.Stat(r.exportFile())
+	if err != nil {
+		return 0, err
+	}
+	copies := slices.Repeat([]string{fmt.Sprintf("copy loaded from '%s'", r.exportFile())}, int(bytes/float64(info.Size()))+1)
+	began := time.Now()
+	if _, err := r.primary.SQL(ctx, "postgres", strings.Join(copies, "; "), "checkpoint"); err != nil {
+		return 0, err
+	}
+	return float64(len(copies)) * float64(info.Size()) / 1e6 / time.Since(began).Seconds(), nil
 }
 
 func (r smallPrimaryRun) addResults(small, plain primaryResults) {
