@@ -63,6 +63,7 @@ func (e *evictor) advance(ctx context.Context, find goalFinder) error {
 		return nil
 	case errors.Is(err, errStoreBehind):
 		e.unstored = goal{to.LSN, want.timeline}
+		e.dir.FetchOtherForks(ctx) // while the disk has room
 		return err
 	case err != nil:
 		return err
@@ -133,8 +134,14 @@ func (e *evictor) chooseBase(ctx context.Context, from pageapi.Position, want go
 	return to, fp, err
 }
 
-// maxHalvings bounds how often a move is shortened, so that the base always advances.
-const maxHalvings = 5
+// These bound how often a move is shortened, so that the base always advances.
+const (
+	maxHalvings           = 5
+	maxHalvingsOnFullDisk = 20
+)
+
+// fetchRoom returns the bytes that a move may fetch on this disk. Their page maps need space too.
+func (e *evictor) fetchRoom() int64 { return e.dir.MoveRoom() / 2 }
 
 // affordableMove describes a move toward a position, and returns the fingerprint of its end.
 func (e *evictor) affordableMove(ctx context.Context, from, to pageapi.Position, fp pageapi.Fingerprint) (overlay.Move, pageapi.Fingerprint, error) {
@@ -146,7 +153,7 @@ func (e *evictor) affordableMove(ctx context.Context, from, to pageapi.Position,
 			return move, fp, err
 		}
 		cost, err := e.dir.MoveCost(move)
-		if err != nil || cost <= e.budget.share(moveShare) {
+		if err != nil || cost <= min(e.budget.share(moveShare), e.fetchRoom()) {
 			return move, fp, err
 		}
 		end, err := e.endBeforeRemoval(ctx, from, move)
@@ -176,7 +183,7 @@ func (e *evictor) endBeforeRemoval(ctx context.Context, from pageapi.Position, m
 		return end, err
 	}
 	excess := e.budget.used() - e.budget.limit.Load()
-	if removal.Bytes <= max(e.budget.share(moveShare), excess) {
+	if removal.Bytes <= min(max(e.budget.share(moveShare), excess), e.fetchRoom()) {
 		return end, nil
 	}
 	at, err := firstPosition(from.LSN, end.LSN, func(at pg.LSN) (bool, error) {
@@ -202,10 +209,14 @@ func (e *evictor) endBeforeRemoval(ctx context.Context, from pageapi.Position, m
 // server's buffers. The estimate keeps the sizes of the whole move, so that only its changed files are asked about.
 func (e *evictor) affordableEnd(ctx context.Context, from pageapi.Position, estimate overlay.Move) (pageapi.Position, error) {
 	end := positionOf(estimate.To)
-	for range maxHalvings {
+	for halvings := range maxHalvingsOnFullDisk {
 		cost, err := e.dir.MoveCost(estimate)
-		if err != nil || cost <= e.budget.share(moveShare) {
+		if err != nil {
 			return end, err
+		}
+		shortEnough := cost <= e.budget.share(moveShare) || halvings >= maxHalvings
+		if shortEnough && cost <= e.fetchRoom() {
+			return end, nil
 		}
 		end.LSN -= (end.LSN - from.LSN) / 2
 		estimate.Changed, err = e.changedBlocks(ctx, from, end, slices.Collect(maps.Keys(estimate.Changed)))

@@ -89,7 +89,7 @@ func TestGoalOfAnInterruptedMoveIsPassed(t *testing.T) {
 }
 
 func TestBaseWaitsForTheServerToRemoveADroppedTable(t *testing.T) {
-	const dropped = baseLSN + 0x123
+	const dropped = baseLSN + 0x23
 	e := newEvictor(t, fakeNode{blocks: 256, dropped: dropped}, pageapi.MountStandby)
 	e.budget.resize(16 << 20)
 	must(t, e.advance(t.Context(), endOf(1)))

@@ -26,6 +26,9 @@ const (
 
 	// unreadableShare is the share of the limit from which on it matters that eviction skips pages.
 	unreadableShare = 10
+	// reserveShare fits into the part of the limit that is left above fullAbove.
+	reserveShare = 5
+	maxReserve   = 64 << 20
 )
 
 // evictor keeps a mount within its limit, in passes that move the base and evict pages. It does what decide.go says.
@@ -67,7 +70,9 @@ func (s *streak) note(holds bool) time.Duration {
 func (e *evictor) run(ctx context.Context) {
 	defer e.reporter.setProblem(nil)
 	for ctx.Err() == nil {
+		reserveErr := e.keepReserve()
 		outcome, err := e.pass(ctx)
+		err = cmp.Or(err, reserveErr)
 		e.budget.passed(outcome)
 		e.reporter.setDelay(e.delayOf(outcome, err))
 		if ctx.Err() == nil {
@@ -75,6 +80,18 @@ func (e *evictor) run(ctx context.Context) {
 			e.awaitWork(ctx, outcome)
 		}
 	}
+}
+
+// keepReserve holds disk space with which eviction can begin on a full disk. The server of a branch needs none, since it is
+// created anew at each start.
+func (e *evictor) keepReserve() error {
+	if pageapi.MountRole(e.Origin.Registration.Role) == pageapi.MountBranch {
+		return nil
+	}
+	if err := e.dir.Reserve(min(e.budget.limit.Load()/100*reserveShare, maxReserve)); err != nil {
+		return fmt.Errorf("could not reserve disk space for eviction: %w", err)
+	}
+	return nil
 }
 
 // awaitWork returns when the next pass is due.

@@ -91,6 +91,9 @@ func (d *Dir) StopEvicting() error {
 	if d.origin.Limit == 0 || base.Final {
 		return nil
 	}
+	if err := d.reserve.resize(0); err != nil {
+		return err
+	}
 	base.Final = true
 	if err := d.storeBase(base); err != nil {
 		return err

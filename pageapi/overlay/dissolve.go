@@ -75,6 +75,9 @@ func Abandon(dir string, uid int) error {
 	if err := ignoreMissing(d.remove(usableFile)); err != nil {
 		return err
 	}
+	if err := ignoreMissing(d.remove(reserveFile)); err != nil {
+		return err
+	}
 	return d.syncDir(metaDir)
 }
 

@@ -30,8 +30,10 @@ func (f *File) evict(ctx context.Context, s segment, blocks []pg.BlockNumber) (i
 		return 0, err
 	}
 	stored := f.dir.differencesOf(s)
-	if err := stored.compact(before); err != nil {
-		return 0, err
+	if f.dir.batchSize() == evictionBatch { // a full disk has no room for a copy
+		if err := stored.compact(before); err != nil {
+			return 0, err
+		}
 	}
 	differences, err := f.compare(ctx, blocks)
 	if err != nil || len(differences) == 0 || f.isGone() {

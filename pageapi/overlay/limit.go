@@ -26,6 +26,9 @@ func SetLimit(dir string, uid int, limit int64) error {
 	if origin.Limit == 0 || base.Final {
 		return ErrNoEviction
 	}
+	if err := makeRoom(d); err != nil {
+		return err
+	}
 	return replaceFile(d, limitFile, strconv.AppendInt(nil, limit, 10))
 }
 

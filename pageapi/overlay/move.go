@@ -52,6 +52,7 @@ func (d *Dir) Advance(ctx context.Context, m Move) error {
 	if err := d.checkEvicting(); err != nil {
 		return err
 	}
+	defer d.reserve.lend(forMove)()
 	var g errgroup.Group
 	g.SetLimit(d.workers)
 	for _, s := range d.affectedFiles(&m) {
@@ -128,7 +129,7 @@ func (f *File) prepareMove(ctx context.Context, s segment, m *Move) error {
 	g.SetLimit(f.dir.workers)
 	for _, r := range f.invalidRuns(s, m) {
 		g.Go(func() error {
-			fetch := func(first, n pg.BlockNumber) error { return f.fetch(ctx, first, n) }
+			fetch := func(first, n pg.BlockNumber) error { return f.preserve(ctx, first, first+n) }
 			return datadir.ReadAround(r.first, r.n, fetch, func(block pg.BlockNumber, cause error) { lost.Add(s.RelFork, block, cause) })
 		})
 	}
@@ -139,6 +140,48 @@ func (f *File) prepareMove(ctx context.Context, s segment, m *Move) error {
 		return err
 	}
 	return f.syncMap()
+}
+
+// preserve is like fetch for one run, but may use the reserve.
+func (f *File) preserve(ctx context.Context, first, end pg.BlockNumber) error {
+	defer f.dir.fetches.begin().Done()
+	for r := f.nextRun(first, end); r.n > 0; r = f.nextRun(r.end(), end) {
+		if r.state == pageEvicted { // the nodes may no longer have the block of a page that is marked as lost
+			if _, err := f.dir.differencesOf(f.seg).read(r.first, int(r.n)); datadir.MetLoss(err) {
+				return err
+			}
+		}
+		pages, recycle := pageBuffer(int(r.n))
+		if err := f.readRun(ctx, r, pages, &readRequest{access: fetchAccess}); err != nil {
+			return err
+		}
+		err := f.dir.reserve.provide(len(pages), func() error { return f.keep(r.first, pages) })
+		recycle()
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// FetchOtherForks does the part of the first Advance whose size depends on the number of relations, and which the reserve
+// may not cover: it makes all forks but the main ones local. It leaves any failure for Advance to report.
+func (d *Dir) FetchOtherForks(ctx context.Context) {
+	d.evicting.Lock()
+	defer d.evicting.Unlock()
+	if d.sizes != nil || d.atOrigin(pageBase) {
+		return
+	}
+	var g errgroup.Group
+	g.SetLimit(d.workers)
+	for _, s := range d.remoteFiles() {
+		if s.Fork != pg.MainFork && ctx.Err() == nil {
+			g.Go(func() error {
+				return d.withFile(s, func(f *File) error { return f.fetch(ctx, 0, pg.SegmentBlocks) })
+			})
+		}
+	}
+	_ = g.Wait()
 }
 
 // markLost deals with remote pages that a move cannot fetch, because all replicas have lost them at the old base. They must

@@ -164,6 +164,7 @@ type Dir struct {
 	misses     *misses
 	mismatches mismatches
 	unreadable unreadable
+	reserve    reserve
 	watch      serverWatch
 	hydrating  atomic.Bool
 	unsaved    segmentSet // includes all files whose page maps have changed
@@ -173,8 +174,9 @@ type Dir struct {
 	evicting    sync.Mutex
 	baseUnknown error // see storeBase
 	base        atomic.Pointer[Base]
-	sizes       Sizes // beyond which no page is read at the base; nil until the base has moved
-	indexSize   int64 // of a differenceFile
+	sizes       Sizes  // beyond which no page is read at the base; nil until the base has moved
+	futileAt    pg.LSN // the base at which a sweep has last freed nothing
+	indexSize   int64  // of a differenceFile
 	// readBase is where pages are read. It is ahead of base while reads at the old base are still under way.
 	readBase    atomic.Pointer[Base]
 	fetches     fetches
@@ -253,7 +255,8 @@ func open(main disk, origin Origin, pages datadir.BlockReader, o Options) (*Dir,
 		saved: map[segment]bool{}, leftover: map[string]segment{},
 	}
 	if origin.Limit > 0 {
-		d.disk = d.meter
+		d.reserve.disk = main
+		d.disk = reservingDisk{d.meter, &d.reserve}
 	}
 	if d.o.Log == nil {
 		d.o.Log = slog.New(slog.DiscardHandler)

@@ -18,6 +18,14 @@ import (
 // evictionBatch is the number of pages that share the fsyncs of an eviction.
 const evictionBatch = 4096
 
+// batchSize is less than evictionBatch if the disk is so full that the differences of all workers' batches may not fit.
+func (d *Dir) batchSize() int {
+	if d.reserve.target == 0 { // it changes only under d.evicting
+		return evictionBatch
+	}
+	return int(min(max(d.reserve.room(forSweep)/int64(d.workers)/maxDifference, 1), evictionBatch))
+}
+
 // evictableFile returns the segment of a file in a main fork, if the overlay evicts.
 func (d *Dir) evictableFile(name string) (s segment, ok bool) {
 	if !d.evicts() {
@@ -110,8 +118,16 @@ func (w *sweep) run(ctx context.Context) (freed int64, err error) {
 	}
 	files = slices.DeleteFunc(files, func(s segment) bool { return w.sizes.of(s) == 0 })
 	d.unreadable.expire()
+	quarters := int64(forSweep)
+	if d.futileAt == d.Base().LSN {
+		quarters = forFutileSweep
+	}
+	defer d.reserve.lend(quarters)()
 	for len(files) > 0 && !w.isOver(ctx) {
 		files = w.round(ctx, files)
+	}
+	if w.taken.Load() == 0 && w.failure(ctx) == nil {
+		d.futileAt = d.Base().LSN
 	}
 	return w.taken.Load() * pg.BlockSize, w.failure(ctx)
 }
@@ -176,6 +192,7 @@ func (w *sweep) visit(ctx context.Context, f *File, s segment) (hasMore bool, er
 		return found
 	}
 	var batch []pg.BlockNumber
+	batchSize := w.dir.batchSize()
 	var passed pg.BlockNumber
 	for ; passed < blocks && !w.done(); passed += rangePages {
 		if f.hand >= blocks {
@@ -191,13 +208,14 @@ func (w *sweep) visit(ctx context.Context, f *File, s segment) (hasMore bool, er
 		unchanged = slices.DeleteFunc(unchanged, isSkipped)
 		batch = append(batch, unchanged...)
 		w.taken.Add(int64(len(unchanged)))
-		if len(batch) < evictionBatch && !w.done() {
+		if len(batch) < batchSize && !w.done() {
 			continue
 		}
 		if err := w.evict(ctx, f, s, batch); err != nil {
 			return false, err
 		}
 		batch = nil
+		batchSize = w.dir.batchSize()
 	}
 	if err := w.evict(ctx, f, s, batch); err != nil {
 		return false, err
@@ -211,6 +229,9 @@ func (w *sweep) evict(ctx context.Context, f *File, s segment, batch []pg.BlockN
 	}
 	slices.Sort(batch)
 	evicted, err := f.evict(ctx, s, batch)
+	if evicted > 0 {
+		w.dir.reserve.refill()
+	}
 	w.taken.Add(int64(evicted - len(batch)))
 	w.dir.counters.evicted.Add(int64(evicted) * pg.BlockSize)
 	f.mu.RLock()

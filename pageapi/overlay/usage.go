@@ -124,6 +124,9 @@ func (d *Dir) walkBelow(dir string, fn func(name string, bytes int64)) error {
 	}
 	for _, e := range entries {
 		name := path.Join(dir, e.Name)
+		if name == reserveFile {
+			continue
+		}
 		switch e.Mode {
 		case syscall.S_IFDIR:
 			if err := d.walkBelow(name, fn); err != nil {
