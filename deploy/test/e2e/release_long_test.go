@@ -40,6 +40,13 @@ func TestRollingUpgrade(t *testing.T) {
 	t.Run("0.6 mounted primary", func(t *testing.T) { testReleasedPrimary(t, releaseBefore(t, "0.6"), 3) })
 	t.Run("0.6 small replica", func(t *testing.T) { testReleasedEviction(t, releaseBefore(t, "0.6"), 3) })
 	t.Run("0.6 second copy", func(t *testing.T) { testReleasedCopy(t, releaseBefore(t, "0.6"), 3) })
+	t.Run("0.7", func(t *testing.T) { testRollingUpgrade(t, releaseBefore(t, "0.7"), allowsDowngrade) })
+	t.Run("0.7 sources", func(t *testing.T) { testRollingSources(t, releaseBefore(t, "0.7")) })
+	t.Run("0.7 mounted primary", func(t *testing.T) { testReleasedPrimary(t, releaseBefore(t, "0.7"), 3) })
+	t.Run("0.7 small replica", func(t *testing.T) { testReleasedReplica(t, releaseBefore(t, "0.7"), 3) })
+	t.Run("0.7 second copy", func(t *testing.T) { testReleasedCopy(t, releaseBefore(t, "0.7"), 3) })
+	t.Run("0.7 small primary", func(t *testing.T) { testReleasedSmallPrimary(t, releaseBefore(t, "0.7"), 3) })
+	t.Run("0.7 pending take-over", func(t *testing.T) { testReleasedTakeOver(t, releaseBefore(t, "0.7"), 3) })
 }
 
 // upgradeEnd is what follows the upgrade of the last node.

@@ -39,19 +39,33 @@ func TestDataOfEarlierReleases(t *testing.T) {
 		t.Parallel()
 		testReleasedReplica(t, releaseBefore(t, "0.5"), 1)
 	})
-	t.Run("0.6 mounted primary", func(t *testing.T) {
-		t.Parallel()
-		testReleasedPrimary(t, releaseBefore(t, "0.6"), 1)
-	})
+	for _, version := range []string{"0.6", "0.7"} {
+		t.Run(version+" mounted primary", func(t *testing.T) {
+			t.Parallel()
+			testReleasedPrimary(t, releaseBefore(t, version), 1)
+		})
+		t.Run(version+" second copy", func(t *testing.T) {
+			t.Parallel()
+			testReleasedCopy(t, releaseBefore(t, version), 1)
+		})
+	}
 	t.Run("0.6 small replica", func(t *testing.T) {
 		t.Parallel()
 		testReleasedEviction(t, releaseBefore(t, "0.6"), 1)
 	})
-	t.Run("0.6 second copy", func(t *testing.T) {
+	t.Run("0.7 small replica", func(t *testing.T) {
 		t.Parallel()
-		testReleasedCopy(t, releaseBefore(t, "0.6"), 1)
+		testReleasedReplica(t, releaseBefore(t, "0.7"), 1)
 	})
-	for _, version := range []string{"0.3", "0.4", "0.5", "0.6"} {
+	t.Run("0.7 small primary", func(t *testing.T) {
+		t.Parallel()
+		testReleasedSmallPrimary(t, releaseBefore(t, "0.7"), 1)
+	})
+	t.Run("0.7 pending take-over", func(t *testing.T) {
+		t.Parallel()
+		testReleasedTakeOver(t, releaseBefore(t, "0.7"), 1)
+	})
+	for _, version := range []string{"0.3", "0.4", "0.5", "0.6", "0.7"} {
 		t.Run(version+" sources", func(t *testing.T) {
 			t.Parallel()
 			testReleasedSources(t, releaseBefore(t, version))
@@ -72,6 +86,8 @@ func TestDataOfEarlierReleases(t *testing.T) {
 		{name: "0.5 encrypted", version: "0.5", encrypted: true},
 		{name: "0.6", version: "0.6", clones: true},
 		{name: "0.6 encrypted", version: "0.6", encrypted: true},
+		{name: "0.7", version: "0.7", clones: true},
+		{name: "0.7 encrypted", version: "0.7", encrypted: true},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			t.Parallel()

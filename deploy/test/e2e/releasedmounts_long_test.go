@@ -51,21 +51,33 @@ func (r *releasedMount) settle() {
 // upgrade replaces one node after another, and then the supervisor. The mount's process remains the old one.
 func (r *releasedMount) upgrade(afterEach func()) {
 	for _, n := range r.cluster.Nodes {
-		noError(r.t, n.Stop())
-		n.SetBinary(everpage)
-		noError(r.t, n.StartAgain(r.t.Context()))
+		r.upgradeNode(n)
 		r.settle()
 		afterEach()
 	}
+	r.upgradeSupervisor()
+	afterEach()
+}
+
+func (r *releasedMount) upgradeNode(n *nodetest.Node) {
+	noError(r.t, n.Stop())
+	n.SetBinary(everpage)
+	noError(r.t, n.StartAgain(r.t.Context()))
+}
+
+func (r *releasedMount) upgradeSupervisor() {
 	noError(r.t, r.home.KillSupervisor())
 	noError(r.t, r.home.Supervise())
 	r.restore("--remount")
-	afterEach()
 }
 
 // upgradeMount kills the mount's process, whose successor must be of this release.
 func (r *releasedMount) upgradeMount() {
 	r.crashMount(r.server)
+	r.wantUpgradedMount()
+}
+
+func (r *releasedMount) wantUpgradedMount() {
 	program, err := os.Readlink(fmt.Sprintf("/proc/%d/exe", r.mountPID()))
 	noError(r.t, err)
 	if program != everpage {
@@ -161,7 +173,7 @@ func testReleasedReplica(t *testing.T, release string, nodes int) {
 }
 
 // testReleasedEviction also requires that pages are still evicted when the mount's process is replaced, and that some of them
-// differ from the nodes' version.
+// differ from the nodes' version. Only the replicas of release 0.6 keep such differences for hint bits.
 func testReleasedEviction(t *testing.T, release string, nodes int) {
 	const hinted = 1000 // pages, which fit into the replica's buffers
 	r := newReleasedReplica(t, release, nodes, "--data-checksums")
@@ -238,12 +250,12 @@ func (r releasedReplica) evictDifferingPages(table string) {
 	}
 }
 
-// evictedPages counts a table's evicted pages, and those of them with a difference. It reads the files of release 0.6 without
-// package overlay, whose formats may change.
-func (r releasedReplica) evictedPages(table string) (evicted, differing int) {
+// evictedPages counts a table's evicted pages, and those of them with a difference. It reads the files of releases 0.6 and
+// 0.7 without package overlay, whose formats may change.
+func (r *releasedMount) evictedPages(table string) (evicted, differing int) {
 	const mapHeader, stateEvicted, entrySize, lengthOffset = 512, 2, 16, 12
 	const mapName = "select concat_ws('.', dattablespace, oid, pg_relation_filenode('%s'), 0, 0) from pg_database where datname = 'postgres'"
-	path := filepath.Join(r.overlay(), ".everpage", "pages", mustQuery(r.t, r.stock.URI("postgres"), fmt.Sprintf(mapName, table)))
+	path := filepath.Join(r.overlay(), ".everpage", "pages", mustQuery(r.t, r.server.URI("postgres"), fmt.Sprintf(mapName, table)))
 	pageMap, err := os.ReadFile(path)
 	noError(r.t, err)
 	differences, err := os.ReadFile(path + ".diff")
