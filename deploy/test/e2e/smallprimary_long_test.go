@@ -50,7 +50,7 @@ func TestSmallPrimaryOnEachMajor(t *testing.T) {
 	for _, major := range pg.Majors() {
 		t.Run(fmt.Sprint(int(major)), func(t *testing.T) {
 			p := newSmallPrimary(t, int(major))
-			p.run(p.drawSchedule(3, "^(overlap|clean-move|lost-nodes-and-power)$"))
+			p.run(p.drawSchedule(5, "^(overlap|node-outage|clean-move|crash-move|lost-nodes-and-power)$"))
 		})
 	}
 }

@@ -189,11 +189,11 @@ var shares = []share{
 		slice: []string{"-rows-sample=6"},
 	},
 	{
-		name: "released-data", suite: "rolling", minutes: 10,
+		name: "released-data", suite: "rolling", minutes: 13,
 		tests: []string{"TestDataOfEarlierReleases"},
 	},
 	{
-		name: "upgrades", suite: "rolling", minutes: 9,
+		name: "upgrades", suite: "rolling", minutes: 13,
 		tests: []string{"TestRollingUpgrade", "TestRollingUpgradeEnds"},
 	},
 	{
@@ -271,7 +271,7 @@ var shares = []share{
 		slice: []string{"-small-primary-faults=15"},
 	},
 	{
-		name: "small-primary-redo", suite: "mounts", minutes: 4,
+		name: "small-primary-redo", suite: "mounts", minutes: 6,
 		tests: []string{"TestSmallPrimaryOnEachMajor/$major", "TestSmallPrimaryNoticesFaultyRedo"},
 	},
 	{
