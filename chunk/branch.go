@@ -316,6 +316,10 @@ func (s *Store) dropOrphans() error {
 		return nil
 	}
 	for _, b := range orphans {
+		if s.readOnly != nil {
+			s.branch(b).dropped = true // no new version may join the remains
+			continue
+		}
 		if err := s.dropBranch(b); err != nil {
 			return fmt.Errorf("could not remove the remains of lineage %d: %w", b, err)
 		}
@@ -366,6 +370,9 @@ func (s *Store) DropBranch(branch uint32) error {
 }
 
 func (s *Store) dropBranch(branch uint32) error {
+	if err := s.checkWritable(); err != nil {
+		return err
+	}
 	// Flush the memtables first, so that the deletion covers their versions.
 	if err := s.flush(true); err != nil {
 		return err

@@ -38,6 +38,9 @@ func filteredIterator(s *Store, opt *pebble.IterOptions) (iterator, error) {
 
 // changeTables runs step, and hides its effect from new iterators until it returns. s.tables must be held.
 func (s *Store) changeTables(step func() error) error {
+	if err := s.checkWritable(); err != nil {
+		return err
+	}
 	db := database(s)
 	before, err := db.NewIter(nil)
 	if err != nil {

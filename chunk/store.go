@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
-	"os"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -22,6 +21,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"everpage/cluster/placement"
+	"everpage/wal/disk"
 	"everpage/wal/pg"
 	"everpage/wal/retry"
 )
@@ -67,7 +67,10 @@ type Store struct {
 	log           *slog.Logger
 	db            any // a *pebbleDB; database.go explains why it is untyped
 	lock          io.Closer
-	sublevelLimit int // maxSublevels, or fewer to fit Options.DiskBytes
+	sublevelLimit int   // maxSublevels, or fewer to fit Options.DiskBytes
+	readOnly      error // why the database is read-only, or nil; see readonly.go
+	manifestBytes int64 // at Open
+	earlyLimit    int   // earlyMemtables, or 0 if the disk was full at Open
 	redoFailures  redoFailures
 	clockScans    clockScans
 	passes        passes
@@ -181,7 +184,8 @@ func (o *Options) defaults() error {
 }
 
 // Open opens the store in opt.Dir, and creates it if the directory is empty or absent. It fails with ErrLocked, naming
-// the process, if the store is already open, and with ErrFormat if this release cannot read its format.
+// the process, if the store is already open, and with ErrFormat if this release cannot read its format. On a full disk
+// the store may be read-only; see [Store.ReadOnly].
 func Open(opt Options) (_ *Store, err error) {
 	if err := opt.defaults(); err != nil {
 		return nil, err
@@ -224,14 +228,17 @@ func Open(opt Options) (_ *Store, err error) {
 	if err := checkFormat(s); err != nil {
 		return nil, err
 	}
-	tmp := s.fs.PathJoin(opt.Dir, ingestDir)
-	if err := s.fs.RemoveAll(tmp); err != nil {
+	if err := s.fs.RemoveAll(s.fs.PathJoin(opt.Dir, ingestDir)); err != nil {
 		return nil, fmt.Errorf("open page store: %w", err)
 	}
-	if err := s.fs.MkdirAll(tmp, 0o700); err != nil {
+	if err := s.chooseMode(); err != nil {
 		return nil, fmt.Errorf("open page store: %w", err)
 	}
 	s.ballast.Take()
+	// Memtables that cannot be flushed must not be frozen early, or they could not hold what they did before a restart.
+	if s.readOnly == nil && s.ballast.Room(2*maxMemtables*opt.MemtableBytes) == nil {
+		s.earlyLimit = earlyMemtables
+	}
 	db := &pebbleDB{opt: pebbleOptions(s)}
 	s.db = db
 	if db.DB, err = pebble.Open(s.fs.PathJoin(opt.Dir, "pebble"), db.opt); err != nil {
@@ -286,7 +293,10 @@ func (s *Store) Close() error {
 	s.dropIdle(true)
 	s.readers.Wait()
 	s.saveRedoFailures()
-	err = errors.Join(err, database(s).Close())
+	closed := database(s).Close()
+	if !disk.IsFull(closed) { // Pebble only marks the end of its log, which is unused
+		err = errors.Join(err, closed)
+	}
 	s.opt.Shared.release()
 	return errors.Join(err, s.lock.Close())
 }
@@ -309,6 +319,7 @@ func pebbleOptions(s *Store) *pebble.Options {
 		Comparer:           format.Comparer,
 		Filters:            format.Filters(),
 		DisableWAL:         true,
+		ReadOnly:           s.readOnly != nil,
 		FS:                 tables,
 		FormatMajorVersion: pebble.FormatTableFormatV6,
 		Logger:             pebbleLog{s},
@@ -411,20 +422,18 @@ func (l pebbleLog) Fatalf(format string, args ...any) {
 	select {}
 }
 
-// lockDir locks the directory and records the process ID in it.
+// pidFile names the process that has locked the directory.
+const pidFile = "PID"
+
+// lockDir locks the directory.
 func lockDir(fs vfs.FS, dir string) (io.Closer, error) {
-	pidFile := fs.PathJoin(dir, "PID")
 	c, err := fs.Lock(fs.PathJoin(dir, "LOCK"))
 	if err != nil {
 		who := "an unknown process"
-		if b, rerr := readFile(fs, pidFile); rerr == nil {
+		if b, rerr := readFile(fs, fs.PathJoin(dir, pidFile)); rerr == nil {
 			who = "process " + strings.TrimSpace(string(b))
 		}
 		return nil, fmt.Errorf("page store %s is %w: %s has it open: %v", dir, ErrLocked, who, err)
-	}
-	if err := writeFile(fs, dir, "PID", fmt.Sprintf("%d\n", os.Getpid())); err != nil {
-		c.Close()
-		return nil, fmt.Errorf("open page store: %w", err)
 	}
 	return c, nil
 }

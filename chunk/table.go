@@ -59,6 +59,9 @@ func (u *unsynced) close() error {
 // corrupt, no attempt succeeds, and the repair, which needs a flush, never begins. So after such a failure a memtable
 // becomes a single table that begins with a tombstone for the lowest key: no table encloses that.
 func (s *Store) writeTables(r *flushable) *unsynced {
+	if s.readOnly != nil {
+		return &unsynced{err: s.readOnly}
+	}
 	u := &unsynced{err: s.ballast.Room(2 * r.Size)}
 	if u.err != nil {
 		return u

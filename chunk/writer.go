@@ -81,11 +81,20 @@ func (s *Store) Writer(branch uint32) (*Writer, error) {
 		return nil, fmt.Errorf("lineage %d is %w", branch, ErrBusy)
 	}
 	b.writing = true
-	s.early = earlyMemtables
+	s.early = s.earlyLimit
 	if b.mem == s.active {
 		s.active.resumed = true
 	}
-	return &Writer{s: s, b: b, listed: blocklist.Builder{Step: cmp.Or(s.opt.testListStep, blocklist.Step)}, heldAt: map[format.Prefix]int{}, cover: b.cover.Load(), high: b.high, counted: b.counters(), batches: batches{full: cmp.Or(s.opt.testBatch, batchVersions)}}, nil
+	return &Writer{
+		s:       s,
+		b:       b,
+		listed:  blocklist.Builder{Step: cmp.Or(s.opt.testListStep, blocklist.Step)},
+		heldAt:  map[format.Prefix]int{},
+		cover:   b.cover.Load(),
+		high:    b.high,
+		counted: b.counters(),
+		batches: batches{full: cmp.Or(s.opt.testBatch, batchVersions)},
+	}, nil
 }
 
 // Close releases the lineage without committing. Uncommitted changes stay invisible and must be written again. Close is

@@ -281,7 +281,7 @@ func (c *Cluster) enter(ctx context.Context) error {
 			return err
 		}
 	} else if c.raft.Alone() {
-		if err := c.whenLeader(ctx, func() error { return c.raft.Barrier(ctx) }); err != nil {
+		if err := c.applyOwnLog(ctx); err != nil {
 			return fmt.Errorf("the cluster's only voter did not become the leader: %w", err)
 		}
 	}
@@ -291,19 +291,38 @@ func (c *Cluster) enter(ctx context.Context) error {
 	if err := c.startGossip(); err != nil {
 		return err
 	}
-	c.id.Raft, c.id.Gossip = c.raft.Address(), c.members.Address()
-	if err := c.id.save(c.cfg.Dir); err != nil {
+	if err := c.rememberAddresses(); err != nil {
 		return err
 	}
 	if err := c.members.Join(gossip); err != nil {
 		c.cfg.Logger.Warn("no other node responds on the gossip port; retrying", "error", err)
 	}
 	if c.raft.Alone() && c.raft.Leads() { // so that the map says where this node is from the first moment on
-		if err := c.announce(ctx); err != nil && c.Err() == nil {
+		err := c.announce(ctx)
+		if err != nil && c.Err() == nil && c.raft.DiskError() == nil { // stayMember tries again
 			return err
 		}
 	}
 	return nil
+}
+
+// applyOwnLog waits until the only voter leads, and has applied its log. That takes a new entry. If the disk has no room for
+// it, Raft keeps trying, and the state is computed from the log meanwhile: the saved one may be much older on such a disk.
+func (c *Cluster) applyOwnLog(ctx context.Context) error {
+	return c.whenLeader(ctx, func() error {
+		err := c.raft.Barrier(ctx)
+		full := c.raft.DiskError()
+		if err == nil || full == nil {
+			return err
+		}
+		c.cfg.Logger.Error("starting without a leader", "error", full)
+		state, err := c.raft.StateOfLog()
+		if err != nil {
+			return err
+		}
+		c.cached.Store(c.newer(state))
+		return nil
+	})
 }
 
 // chooseGossip settles a free port, so that it can be told.
@@ -362,7 +381,7 @@ func (c *Cluster) makeCluster(ctx context.Context) error {
 		return fmt.Errorf("could not create cluster %s: %w", c.cfg.Cluster, err)
 	}
 	c.id.ClusterID = c.State().ID
-	return nil
+	return c.id.save(c.cfg.Dir)
 }
 
 const (
@@ -435,7 +454,7 @@ func (c *Cluster) newer(s *State) *State {
 		if s.Index < k.Index {
 			return k
 		}
-		c.cached.Store(nil)
+		c.cached.CompareAndSwap(k, nil)
 	}
 	return s
 }

@@ -75,6 +75,21 @@ func (id identity) save(dir string) error {
 	return disk.Replace(filepath.Join(dir, identityFile), append(b, '\n'))
 }
 
+// rememberAddresses saves where the node listens. They are only a preference for the next start, so a full disk is no error.
+func (c *Cluster) rememberAddresses() error {
+	before := c.id
+	c.id.Raft, c.id.Gossip = c.raft.Address(), c.members.Address()
+	if c.id == before {
+		return nil
+	}
+	err := c.id.save(c.cfg.Dir)
+	if disk.IsFull(err) {
+		c.cfg.Logger.Warn("could not save the node's addresses", "error", err)
+		return nil
+	}
+	return err
+}
+
 // loadCache reads the state that this node knew last; nil if there is none.
 func loadCache(dir string) (*State, error) {
 	b, err := os.ReadFile(filepath.Join(dir, cacheFile))

@@ -34,6 +34,30 @@ func MakeAlone(o Options, change func(*fsm.State) (*fsm.State, error)) (_ *fsm.S
 	return machine.next, errors.Join(err, transport.Close())
 }
 
+// StateOfLog returns the state after the last entry of this node's log, committed or not. For the only voter that state is
+// certain, because nobody can replace its entries.
+func (r *Raft) StateOfLog() (*fsm.State, error) {
+	machine := fsm.New(r.machine.State())
+	first, err := r.store.FirstIndex()
+	if err != nil {
+		return nil, err
+	}
+	last, err := r.store.LastIndex()
+	if err != nil {
+		return nil, err
+	}
+	for index := max(first, machine.State().Index+1); index <= last; index++ {
+		var entry raft.Log
+		if err := r.store.GetLog(index, &entry); err != nil {
+			return nil, fmt.Errorf("raft log entry %d: %w", index, err)
+		}
+		if entry.Type == raft.LogCommand {
+			machine.Apply(&entry)
+		}
+	}
+	return machine.State(), machine.Err()
+}
+
 // changed is a state machine whose snapshot is of a changed state.
 type changed struct {
 	*fsm.FSM

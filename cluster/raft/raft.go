@@ -94,7 +94,7 @@ func Start(o Options, machine *fsm.FSM) (r *Raft, err error) {
 			err = errors.Join(err, store.Close())
 		}
 	}()
-	snapshots, err := raft.NewFileSnapshotStoreWithLogger(o.Dir, keptSnapshots, log)
+	snapshots, err := openSnapshots(o.Dir, log)
 	if err != nil {
 		return nil, fmt.Errorf("raft snapshots in %s: %w", o.Dir, err)
 	}

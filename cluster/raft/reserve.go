@@ -1,13 +1,11 @@
 package raft
 
 import (
-	"errors"
 	"fmt"
 	"os"
 	"sync"
 
 	"github.com/hashicorp/raft"
-	"golang.org/x/sys/unix"
 
 	"everpage/wal/disk"
 )
@@ -62,7 +60,7 @@ func (r *reserving) StoreLogs(list []*raft.Log) error {
 func (r *Raft) DiskError() error {
 	r.store.mu.Lock()
 	defer r.store.mu.Unlock()
-	if !errors.Is(r.store.err, unix.ENOSPC) && !errors.Is(r.store.err, unix.EDQUOT) {
+	if !disk.IsFull(r.store.err) {
 		return nil
 	}
 	return fmt.Errorf("the disk of %s is full, so the node cannot record changes to the cluster; free some space there: %w", r.opt.Dir, r.store.err)

@@ -178,7 +178,7 @@ func (n *node) runSource(ctx context.Context, source fsm.SourceInfo, stay fsm.Ho
 	if err != nil {
 		return err
 	}
-	defer func() { err = errors.Join(err, s.store.Close()) }()
+	defer func() { err = errors.Join(err, s.closeStore()) }()
 	if err := s.assemble(ctx, started); err != nil {
 		return err
 	}

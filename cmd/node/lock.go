@@ -1,6 +1,7 @@
 package node
 
 import (
+	"cmp"
 	"crypto/rand"
 	"errors"
 	"fmt"
@@ -8,6 +9,8 @@ import (
 	"path/filepath"
 	"strings"
 	"syscall"
+
+	"everpage/wal/disk"
 )
 
 // lockData takes the data directory for this process. The caller closes the file when all that lies in it is closed.
@@ -21,14 +24,16 @@ func lockData(dir string) (*os.File, error) {
 		who, _ := os.ReadFile(path)
 		f.Close()
 		if errors.Is(err, syscall.EWOULDBLOCK) {
-			return nil, fmt.Errorf("%s is in use by another server: process %s has it open", dir, strings.TrimSpace(string(who)))
+			pid := cmp.Or(strings.TrimSpace(string(who)), "(unknown)")
+			return nil, fmt.Errorf("%s is in use by another server: process %s has it open", dir, pid)
 		}
 		return nil, fmt.Errorf("lock %s: %w", path, err)
 	}
 	if err := f.Truncate(0); err != nil {
 		return nil, errors.Join(err, f.Close())
 	}
-	if _, err := fmt.Fprintf(f, "%d\n", os.Getpid()); err != nil {
+	_, err = fmt.Fprintf(f, "%d\n", os.Getpid())
+	if err != nil && !disk.IsFull(err) { // the ID serves only the message above
 		return nil, errors.Join(err, f.Close())
 	}
 	return f, nil

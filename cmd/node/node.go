@@ -54,7 +54,7 @@ type node struct {
 // If it returns an error, the node stops. It runs again if the node starts over; see [Restarting].
 func Run(ctx context.Context, cfg Config, beside func(context.Context, Running) error) error {
 	for {
-		if err := runOnce(ctx, cfg, beside); !isStranded(err) {
+		if err := runOnce(ctx, cfg, beside); !startsOver(err) {
 			return err
 		}
 		if ctx.Err() != nil {
@@ -135,7 +135,7 @@ func runOnce(ctx context.Context, cfg Config, beside func(context.Context, Runni
 	if err != nil {
 		return err
 	}
-	defer func() { err = errors.Join(err, home.store.Close()) }()
+	defer func() { err = errors.Join(err, home.closeStore()) }()
 	if plan != nil {
 		if err := n.recoverSources(ctx, recovering, plan, home); err != nil {
 			return err

@@ -8,12 +8,13 @@ import (
 )
 
 // Restarting reports whether the context that [Run] passed to its function has ended because the node is starting over.
-// It does so to replace a history whose missing WAL is no longer available.
-func Restarting(ctx context.Context) bool { return isStranded(context.Cause(ctx)) }
+// It does so to replace a history whose missing WAL is no longer available, and when it has started on a full disk that
+// now has room.
+func Restarting(ctx context.Context) bool { return startsOver(context.Cause(ctx)) }
 
-func isStranded(err error) bool {
+func startsOver(err error) bool {
 	_, stranded := errors.AsType[*follow.StrandedError](err)
-	return stranded
+	return stranded || errors.Is(err, errRoomAgain)
 }
 
 // discardStranded deletes the local copy of a history, if a source has stopped for that reason. The source's page store

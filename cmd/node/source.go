@@ -112,6 +112,9 @@ func (s *source) assemble(ctx context.Context, started time.Time) (err error) {
 	s.journal = clocks.OpenJournal(filepath.Join(s.path(storeDir), journalFile))
 	watcher := &clocks.Watcher{Journal: s.journal, Cluster: s.cluster, Store: s.store, Duties: s.duties}
 	s.parts = append(s.parts, watcher.Record, watcher.Check)
+	if s.store.ReadOnly() {
+		s.parts = append(s.parts, s.awaitRoom)
+	}
 	branches := named.Options{
 		Cluster: s.cluster, Store: s.store, Journal: s.journal, Peers: s.peers, Dir: s.dir, Grace: cfg.DroppedHour, Log: s.log, Duties: s.duties,
 	}

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"sync"
+	"syscall"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
@@ -37,6 +38,17 @@ func (b *File) path() string { return b.fs.PathJoin(b.dir, "RESERVE") }
 func (b *File) available() (n uint64, ok bool) {
 	u, err := b.fs.GetDiskUsage(b.dir)
 	return u.AvailBytes, err == nil
+}
+
+// Usable returns the free disk space together with what Release would add. ok is false if the file system does not report it.
+func (b *File) Usable() (n uint64, ok bool) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	n, ok = b.available()
+	if b.taken {
+		n += uint64(b.bytes)
+	}
+	return n, ok
 }
 
 // Take reserves the space if at least four times as much is free.
@@ -87,7 +99,7 @@ func (b *File) Room(n int64) error {
 	}
 	b.mu.Unlock()
 	if have < want {
-		return fmt.Errorf("disk full: %d bytes are free in %s, but %d are required", have, b.dir, want)
+		return fmt.Errorf("disk full: %d bytes are free in %s, but %d are required: %w", have, b.dir, want, syscall.ENOSPC)
 	}
 	b.Take()
 	return nil

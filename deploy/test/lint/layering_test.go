@@ -108,7 +108,7 @@ var may = map[string][]string{
 	"chunk/format":             {"cluster/placement", "wal/pg"},
 	"chunk/memtable":           {"chunk/format", "wal/pg"},
 	"chunk/pagecache":          {"wal/pg"},
-	"chunk":                    {"chunk/activity", "chunk/format", "chunk/memtable", "chunk/pagecache", "cluster/placement", "redo", "wal", "wal/pg", "wal/retry"},
+	"chunk":                    {"chunk/activity", "chunk/format", "chunk/memtable", "chunk/pagecache", "cluster/placement", "redo", "wal", "wal/disk", "wal/pg", "wal/retry"},
 	"chunk/ingest":             {"chunk", "redo", "wal", "wal/pg"},
 	"chunk/importer":           {"chunk", "chunk/ingest", "redo", "wal", "wal/pg", "wal/stream"},
 	"chunk/offline":            {"chunk", "chunk/ingest", "chunk/importer", "redo", "wal", "wal/pg", "wal/stream"},
