@@ -337,6 +337,9 @@ func (d *Dir) load() (err error) {
 		return err
 	}
 	if d.evicts() {
+		if err := makeRoom(d.reserve.disk); err != nil {
+			return err
+		}
 		if _, err := d.Used(); err != nil {
 			return err
 		}

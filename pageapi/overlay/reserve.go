@@ -17,7 +17,8 @@ import (
 const reserveFile = metaDir + "/reserve"
 
 const (
-	// startRoom is what a supervisor needs for its own files to start a mount. The reserve does not grow into it.
+	// startRoom is for the log and the status of a mount that starts, which may be on the same disk. The reserve does not
+	// grow into it.
 	startRoom = 256 << 10
 	// drawSlack allows for the file system's own blocks.
 	drawSlack = 16 << 10
@@ -54,20 +55,7 @@ func (d *Dir) Reserve(bytes int64) error {
 // MoveRoom returns the disk space that Advance can use.
 func (d *Dir) MoveRoom() int64 { return d.reserve.room(forMove) }
 
-// MakeRoomToStart frees a little of the reserve of an overlay that is not open, if its disk is full. uid is its owner.
-func MakeRoomToStart(dir string, uid int) error {
-	if CheckClosed(dir) != nil { // it is mounted already
-		return nil
-	}
-	d, err := openOwned(dir, uid)
-	if err != nil {
-		return ignoreMissing(err)
-	}
-	defer d.close()
-	return makeRoom(d)
-}
-
-// makeRoom has the reserve provide what is missing of startRoom.
+// makeRoom has the reserve provide what is missing of startRoom. The overlay need not be open.
 func makeRoom(d disk) error {
 	r := &reserve{disk: d}
 	lacking := startRoom - r.free()

@@ -171,7 +171,9 @@ func TestFutileSweepsLeaveMostOfTheReserve(t *testing.T) {
 func TestReserveMakesRoomToStart(t *testing.T) {
 	m, small := newFullModel(t)
 	for range 2 {
-		m.must(makeRoom(small))
+		var err error
+		m.dir, err = open(small, m.origin, m.pages, Options{Remote: m.nodes})
+		m.must(err)
 	}
 	if free, size := m.dir.reserve.free(), m.dir.reserve.size(); free != startRoom || size != testReserve-startRoom {
 		t.Errorf("%d bytes are free, and the reserve has %d", free, size)
