@@ -138,33 +138,49 @@ func (u *Uploader) renewImage(ctx context.Context, key shardKey, at pg.LSN) erro
 	}
 	most := budget + budget/4
 	u.images[key] = 2 * most
+	var older []Layer
+	switch {
+	case !u.retainsImages():
+		older = m.OlderImages
+	case slices.ContainsFunc(m.Layers, u.opt.Damage.has): // an image layer may be all that makes a pinned position readable
+		older = m.Images()
+	default:
+		older = u.policy.retainedImages(m)
+	}
+	image, err := u.uploadImage(ctx, old, m, at, most, older)
+	if errors.Is(err, errTooLarge) {
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	u.images[key] = image.Length
+	return nil
+}
+
+// retainsImages reports whether a manifest may have more than one image layer.
+func (u *Uploader) retainsImages() bool { return u.opt.RetainImages != nil && u.opt.RetainImages() }
+
+// uploadImage adds an image layer of at most so many bytes to a manifest, of whose other ones only the given stay.
+func (u *Uploader) uploadImage(ctx context.Context, old Current, m *Manifest, at pg.LSN, most int64, older []Layer) (Layer, error) {
 	p, l, err := u.stage(func(p *pack) (chunk.Layer, error) {
-		spec := chunk.LayerSpec{Branch: key.branch, Shard: key.shard, From: at, To: at}
+		spec := chunk.LayerSpec{Branch: m.Branch, Shard: m.Shard, From: at, To: at}
 		l, err := u.exportRetained(ctx, m, spec, bounded{p, min(most, cmp.Or(u.opt.PackBytes, most))})
 		if err == nil && (l.Lo != at || l.Hi != at) {
 			err = fmt.Errorf("it covers %s to %s, expected %s", l.Lo, l.Hi, at)
 		}
 		return l, err
 	})
-	if errors.Is(err, errTooLarge) {
-		return nil
-	} else if err != nil {
-		return err
+	if err != nil {
+		return Layer{}, err
 	}
 	next := *m
-	next.Epoch, next.Image = old.Epoch, new(p.describe(l))
-	if u.opt.RetainImages != nil && u.opt.RetainImages() {
-		next.OlderImages = u.policy.retainedImages(m)
+	next.Epoch, next.Image, next.OlderImages = old.Epoch, new(p.describe(l)), older
+	g := &gathering{u: u, branch: m.Branch}
+	if err := g.add(ctx, &change{key: shardKey{m.Branch, m.Shard}, old: old, manifest: &next, layer: next.Image, file: p}); err != nil {
+		return Layer{}, err
 	}
-	g := &gathering{u: u, branch: key.branch}
-	if err := g.add(ctx, &change{key: key, old: old, manifest: &next, layer: next.Image, file: p}); err != nil {
-		return err
-	}
-	if err := g.finish(ctx); err != nil {
-		return err
-	}
-	u.images[key] = next.Image.Length
-	return nil
+	return *next.Image, g.finish(ctx)
 }
 
 // DropImages removes the image layers in corrupt or missing objects from the manifests, and returns their number. A

@@ -155,7 +155,13 @@ func (u *Uploader) repairShard(ctx context.Context, a *audit, key shardKey, r *R
 	if d.manifestErr != nil && d.manifest != nil && !errors.Is(err, ErrConflict) { // the other layers need a manifest
 		return u.republish(ctx, key, old, d.manifest)
 	}
-	return u.recordLasting(ctx, key, d)
+	if err := u.recordLasting(ctx, key, d); err != nil {
+		return err
+	}
+	if err := u.coverDamage(ctx, key, old, d); err != nil {
+		r.Left = append(r.Left, fmt.Errorf("%s: could not upload its later pages in place of the damaged layers: %v", key, err))
+	}
+	return nil
 }
 
 // replaceDamaged gives a shard a manifest without damage. There are three cases:

@@ -63,6 +63,7 @@ type MountBackup string
 const (
 	LacksBase    MountBackup = "base"    // the first backup is not complete
 	LacksHistory MountBackup = "history" // neither layers nor WAL reach the position
+	LacksRepair  MountBackup = "repair"  // the position needs a layer or a manifest that is damaged
 	LacksLease   MountBackup = "lease"   // also the state before the leader has checked
 	MountStored  MountBackup = "stored"
 )

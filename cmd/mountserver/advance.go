@@ -20,7 +20,7 @@ const listTimeout = 10 * time.Minute
 
 var (
 	errNodesBehind = errors.New("the nodes have not received the server's WAL; check that they follow its primary")
-	errStoreBehind = errors.New("the object store could not recover the server's recent WAL")
+	errStoreBehind = errors.New("a recovery from the object store would lack them")
 	errDiverged    = errors.New("the server has WAL that is not in the history that the nodes follow")
 
 	errRemovalPending = errors.New("the server has dropped or truncated relations, but has not removed their pages")
@@ -40,9 +40,9 @@ func (e *evictor) advance(ctx context.Context, find goalFinder) error {
 	if err != nil {
 		return err
 	}
-	if e.unstored != (goal{}) { // a store that always lags would never reach the latest goal
-		want, e.unstored = e.unstored, goal{}
-	}
+	unstored := e.unstored
+	e.unstored = unstoredGoal{}
+	want = unstored.choose(want)
 	if want.lsn <= from.LSN || !e.mayEvict() || e.reporter.superseded.Load() {
 		return nil
 	}
@@ -62,7 +62,7 @@ func (e *evictor) advance(ctx context.Context, find goalFinder) error {
 	case errors.Is(err, errLaterRetained):
 		return nil
 	case errors.Is(err, errStoreBehind):
-		e.unstored = goal{to.LSN, want.timeline}
+		e.unstored = unstored.missed(goal{to.LSN, want.timeline})
 		e.dir.FetchOtherForks(ctx) // while the disk has room
 		return err
 	case err != nil:

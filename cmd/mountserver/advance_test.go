@@ -5,6 +5,8 @@ import (
 	"errors"
 	"strings"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"everpage/pageapi"
 	"everpage/wal/pg"
@@ -114,5 +116,23 @@ func TestOrphanedTableIsFetchedOnceWaitingCostsMore(t *testing.T) {
 	must(t, e.advance(t.Context(), endOf(1)))
 	if base, local := e.dir.Base().LSN, localPages(t, e); base == baseLSN || local != 256 {
 		t.Errorf("the base is at %s, and %d pages were fetched", base, local)
+	}
+}
+
+// A store may lag by any time, or be unable to recover the positions up to some LSN.
+func TestMovesReachAStoreThatLagsOrLacksOldPositions(t *testing.T) {
+	for name, c := range map[string]struct{ lag, first int }{"lags": {lag: 3600}, "damaged": {first: 100}} {
+		synctest.Test(t, func(t *testing.T) {
+			var unstored unstoredGoal
+			for second := 1; second < 4*3600; second++ { // the server writes one byte in each
+				want := unstored.choose(goal{pg.LSN(second), 1})
+				if at := int(want.lsn); at <= second-c.lag && at >= c.first {
+					return
+				}
+				unstored = unstored.missed(want)
+				time.Sleep(time.Second)
+			}
+			t.Errorf("%s: the base never moves", name)
+		})
 	}
 }

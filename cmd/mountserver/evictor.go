@@ -36,9 +36,9 @@ type evictor struct {
 	*server
 
 	sizes       overlay.Sizes // at the base; nil: not known yet
-	unstored    goal          // of a move that the object store did not have in time
-	unevictable int64         // as in situation
-	ranOut      exhaustion    // zero after a move of the base
+	unstored    unstoredGoal
+	unevictable int64      // as in situation
+	ranOut      exhaustion // zero after a move of the base
 
 	failing  streak // passes that have failed
 	troubled streak // passes that have failed, or ended above the limit

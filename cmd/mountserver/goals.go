@@ -3,6 +3,7 @@ package mountserver
 import (
 	"context"
 	"math"
+	"time"
 
 	"everpage/pageapi"
 	"everpage/wal/pg"
@@ -13,6 +14,37 @@ import (
 type goal struct {
 	lsn      pg.LSN
 	timeline pg.TimelineID
+}
+
+// unstoredGoal is the goal of a move that the object store did not have in time. It is tried again, since a store that always
+// lags would never reach the latest one. But a damaged store may recover only later positions, so it is given up after a time
+// that doubles.
+type unstoredGoal struct {
+	goal
+	since time.Time // when the first goal was missed
+	until time.Time
+}
+
+const leastStorePatience = 30 * time.Second
+
+// choose returns the goal of the next move.
+func (u unstoredGoal) choose(latest goal) goal {
+	if time.Now().Before(u.until) {
+		return u.goal
+	}
+	return latest
+}
+
+// missed returns the state after a further move has waited in vain.
+func (u unstoredGoal) missed(g goal) unstoredGoal {
+	if u.since.IsZero() {
+		u.since = time.Now()
+	}
+	if g != u.goal {
+		u.goal = g
+		u.until = time.Now().Add(max(leastStorePatience, time.Since(u.since)))
+	}
+	return u
 }
 
 // endOfWAL stands for all WAL that the nodes have.

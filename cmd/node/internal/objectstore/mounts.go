@@ -3,7 +3,6 @@ package objectstore
 import (
 	"context"
 	"errors"
-	"fmt"
 	"slices"
 	"time"
 
@@ -119,6 +118,9 @@ func (o *Objects) storePosition(ctx context.Context, s *fsm.State, l fsm.Lease, 
 		return state, err
 	}
 	if l.Mount.KeepsLimit {
+		if o.needsDamaged(ctx, s, at) {
+			return command.LacksRepair, errors.New("the position needs a damaged object")
+		}
 		if err := o.checkManifests(ctx, s, at.Branch); err != nil {
 			return command.LacksHistory, err
 		}
@@ -129,15 +131,27 @@ func (o *Objects) storePosition(ctx context.Context, s *fsm.State, l fsm.Lease, 
 	return command.MountStored, nil
 }
 
-// checkManifests fails while the backup of a lineage or its ancestors has proven damage, or is being rebuilt, when the
-// cluster's state names manifests that are gone. It reads each manifest only once.
+// needsDamaged reports whether a recovery of a position needs a layer or a manifest that has proven damage.
+func (o *Objects) needsDamaged(ctx context.Context, s *fsm.State, at command.Position) bool {
+	spoiled := o.spoiledLineages(ctx, s)
+	needed := at.LSN
+	for _, b := range slices.Backward(s.Line(at.Branch)) {
+		unreadable := func(m fsm.Manifest) bool {
+			return m.Branch == b.Number && !o.Source.Readable(ctx, m.Branch, m.Shard, needed)
+		}
+		if spoiled[b.Number] && (s.Named.Number(b.Number) != nil || slices.ContainsFunc(s.Manifests, unreadable)) {
+			return true
+		}
+		needed = min(needed, b.Fork)
+	}
+	return false
+}
+
+// checkManifests fails while the backup of a lineage or its ancestors is being rebuilt, when the cluster's state names
+// manifests that are gone. It reads each manifest only once.
 func (o *Objects) checkManifests(ctx context.Context, s *fsm.State, branch uint32) error {
 	var line []uint32
-	spoiled := o.spoiledLineages(ctx, s)
 	for _, b := range s.Line(branch) {
-		if spoiled[b.Number] {
-			return fmt.Errorf("the backup of lineage %d is damaged", b.Number)
-		}
 		line = append(line, b.Number)
 	}
 	_, err := o.Source.Manifests(ctx, line, s.Shards)
