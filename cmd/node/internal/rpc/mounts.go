@@ -198,6 +198,8 @@ func unstored(state command.MountBackup, at pg.LSN) string {
 		return "a complete first backup"
 	case command.LacksHistory:
 		return "the history up to " + at.String()
+	case command.LacksRepair:
+		return "a replacement for a missing or corrupt object"
 	}
 	return "the mount's lease"
 }
