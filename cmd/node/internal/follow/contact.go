@@ -120,7 +120,8 @@ func (l *contactLog) noteStandbys(connected []string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	setting := syncrep.Parse(l.last.Setting)
-	names := setting.Matching(append(l.last.standbys(), connected...))
+	// A standby that has left counts once. One that reconnects can appear twice until its old connection times out.
+	names := setting.Matching(syncrep.Merge(connected, syncrep.Distinct(l.last.standbys())))
 	if setting.Standbys().Any > 0 { // an asterisk also matches passing clients, such as pg_basebackup
 		names = setting.Matching(connected)
 	}

@@ -9,6 +9,7 @@ import (
 	"everpage/cluster"
 	"everpage/cluster/fsm"
 	"everpage/cmd/node/internal/succession"
+	"everpage/cmd/node/internal/syncrep"
 	"everpage/wal/stream"
 )
 
@@ -19,7 +20,7 @@ import (
 // primary. Otherwise it first waits until that take-over has fenced it.
 func (f *Follower) Witness(ctx context.Context, takeOver string) (succession.Report, error) {
 	r := succession.Report{Node: f.opt.Node, Standbys: f.Host.LastStandbys()}
-	r.Standbys = append(r.Standbys, f.contact.recallStandbys(f.cluster.State())...)
+	r.Standbys = syncrep.Merge(r.Standbys, f.contact.recallStandbys(f.cluster.State()))
 	var err error
 	if takeOver == "" {
 		err = f.inquire(ctx, &r)
@@ -97,8 +98,6 @@ func (f *Follower) inquireAt(ctx context.Context, s *cluster.State, host stream.
 	if err != nil { // the SQL connection is optional
 		return found
 	}
-	for _, standby := range activity.Standbys {
-		found.Standbys = append(found.Standbys, standby.Name)
-	}
+	found.Standbys = syncrep.Names(activity.Standbys)
 	return found
 }

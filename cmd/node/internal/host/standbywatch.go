@@ -126,13 +126,11 @@ func (h *Host) readStandbys(ctx context.Context, s *cluster.State) (setting stri
 }
 
 // LastStandbys returns the names of the primary's standbys when this node last checked its commits, as the lead does.
-func (h *Host) LastStandbys() (names []string) {
+func (h *Host) LastStandbys() []string {
 	if connected := h.connected.Load(); connected != nil {
-		for _, standby := range *connected {
-			names = append(names, standby.Name)
-		}
+		return syncrep.Names(*connected)
 	}
-	return names
+	return nil
 }
 
 // checkCommits returns why synchronous commits hang on the primary, as far as that can be seen.

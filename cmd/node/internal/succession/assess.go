@@ -26,7 +26,7 @@ type Report struct {
 
 	PrimaryAnswers bool
 	Asynchronous   bool     // the primary has turned synchronous_commit down
-	Standbys       []string // application names of the primary's standbys, as last seen
+	Standbys       []string // the application name of each of the primary's standbys, as last seen; names can repeat
 	Promoted       string   // address of a promoted standby that the nodes have yet to follow
 }
 
@@ -35,7 +35,7 @@ func (r *Report) AddFindings(other Report) {
 	r.PrimaryAnswers = r.PrimaryAnswers || other.PrimaryAnswers
 	r.Asynchronous = r.Asynchronous || other.Asynchronous
 	r.Promoted = cmp.Or(r.Promoted, other.Promoted)
-	r.Standbys = slices.Concat(r.Standbys, other.Standbys)
+	r.Standbys = syncrep.Merge(r.Standbys, other.Standbys)
 }
 
 // Observation is a value of synchronous_standby_names.
@@ -123,13 +123,12 @@ func (a Assessment) quorumRisk(reports []Report) error {
 
 	// A listed standby that no node has seen counts if it could still connect, or if commits were impossible without it.
 	// Otherwise it is a caveat, like those that an asterisk admits.
-	outsiders := slices.Clone(a.Silent)
+	outsiders := slices.Concat(a.Silent, a.otherStandbys())
 	if a.PrimaryAnswers || len(setting.Matching(a.nodes())) < setting.Quorum() {
-		outsiders = append(outsiders, setting.Standbys().Names...)
+		outsiders = append(outsiders, a.unseenStandbys()...)
 	}
 	var newcomers []string
 	for _, r := range reports {
-		outsiders = append(outsiders, r.Standbys...)
 		if r.FirstContact == 0 || r.FirstContact > a.End {
 			newcomers = append(newcomers, r.Node)
 		}
@@ -138,9 +137,7 @@ func (a Assessment) quorumRisk(reports []Report) error {
 		return errors.New("the primary still answers, and may have confirmed commits that the nodes have yet to receive; " +
 			"give back any pending take-over, and wait until they have caught up")
 	}
-	outsiders = setting.Matching(slices.DeleteFunc(outsiders, func(name string) bool {
-		return slices.ContainsFunc(reports, func(r Report) bool { return strings.EqualFold(r.Node, name) })
-	}))
+	outsiders = setting.Matching(outsiders)
 	newcomers = setting.Matching(newcomers)
 	switch {
 	case len(outsiders) >= setting.Quorum():
@@ -158,10 +155,7 @@ func (a Assessment) WaitsForNodes() bool {
 		return false
 	}
 	setting := syncrep.Parse(a.Setting.Value)
-	others := slices.Concat(setting.Standbys().Names, a.otherStandbys())
-	for _, node := range a.nodes() {
-		others = slices.DeleteFunc(others, func(name string) bool { return strings.EqualFold(name, node) })
-	}
+	others := slices.Concat(a.unseenStandbys(), a.otherStandbys())
 	return len(setting.Matching(others)) < setting.Quorum()
 }
 
@@ -206,15 +200,16 @@ func (a Assessment) Caveats() (caveats []string) {
 	return caveats
 }
 
-// otherStandbys returns the names of the primary's standbys that are not nodes.
+// otherStandbys returns a name for each of the primary's standbys that is not a node. PostgreSQL counts connections
+// toward a quorum, so names repeat. A node has only one, and a second one with its name is another standby.
 func (a Assessment) otherStandbys() []string {
-	nodes := a.nodes()
-	var names []string
+	var seen []string
 	for _, r := range a.reports {
-		names = append(names, r.Standbys...)
+		seen = syncrep.Merge(seen, r.Standbys)
 	}
-	slices.Sort(names)
-	return slices.DeleteFunc(slices.Compact(names), func(name string) bool { return slices.Contains(nodes, name) })
+	others := syncrep.Without(seen, a.nodes())
+	slices.Sort(others)
+	return others
 }
 
 // unseenStandbys returns the listed names that belong to neither a node nor a known standby.
@@ -222,8 +217,6 @@ func (a Assessment) unseenStandbys() []string {
 	if a.Setting == nil {
 		return nil
 	}
-	known := slices.Concat(a.nodes(), a.otherStandbys())
-	return slices.DeleteFunc(syncrep.Parse(a.Setting.Value).Standbys().Names, func(name string) bool {
-		return slices.ContainsFunc(known, func(other string) bool { return strings.EqualFold(other, name) })
-	})
+	listed := syncrep.Distinct(syncrep.Parse(a.Setting.Value).Standbys().Names)
+	return syncrep.Without(listed, slices.Concat(a.nodes(), a.otherStandbys()))
 }

@@ -41,6 +41,11 @@ func TestAssess(t *testing.T) {
 		{"a stock standby needs a node", "a b c", "ANY 2 (a, db2)", running, ""},
 		{"an asterisk", "a b", "ANY 2 (*)", running, ""},
 		{"an asterisk and a stock standby", "a b", "ANY 2 (*)", func(r *Report) { r.Standbys = []string{"a", "db2"} }, "by c, db2 alone"},
+		{"two standbys with one name", "a b c", "ANY 2 (*)", func(r *Report) { r.Standbys = []string{"db2", "DB2"} }, "alone"},
+		{"two with a listed name", "a b c", "ANY 2 (a, db2)", func(r *Report) { r.Standbys = []string{"db2", "db2"} }, "by db2, db2 alone"},
+		{"a standby with a node's name", "a b c", any1, func(r *Report) { r.Standbys = []string{"a", "b", "a"} }, "by a alone"},
+		{"a silent node that is connected", "a b", any2, func(r *Report) { r.Standbys = []string{"a", "b", "c"} }, ""},
+		{"a name that is listed twice", "a b c", "ANY 2 (a, db2, db2)", running, ""},
 		{"the newest setting counts", "a b", any2, func(r *Report) { r.Setting = &Observation{Value: any1, Age: time.Second} }, "1s ago"},
 
 		{"a new disk beside a silent node", "a b", any2, func(r *Report) { r.FirstContact = 0 }, "b never caught up"},
@@ -104,6 +109,16 @@ func TestOtherStandbysAreNamed(t *testing.T) {
 	reports[1].Standbys = []string{"db2"}
 	if got := strings.Join(Assess(hosts, reports).Caveats(), "\n"); !strings.Contains(got, "other standbys (db2)") {
 		t.Errorf("the caveats are %q", got)
+	}
+}
+
+func TestStandbyCountsOnceHoweverManyNodesSeeIt(t *testing.T) {
+	reports := reportsOf("a b c", "ANY 2 (*)")
+	for i := range reports {
+		reports[i].Standbys = []string{"a", "b", "c", "db2"}
+	}
+	if risk := Assess(hosts, reports).Confirm(hosts, reports).Risk; risk != nil {
+		t.Error(risk)
 	}
 }
 

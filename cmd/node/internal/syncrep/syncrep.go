@@ -70,11 +70,10 @@ func (s Setting) count(names []string) (matches int) {
 // Quorum returns the number of standbys that a commit waits for.
 func (s Setting) Quorum() int { return s.wanted }
 
-// Matching returns those of some standbys that can confirm a commit, each once.
+// Matching returns those of some standbys that can confirm a commit.
 func (s Setting) Matching(names []string) (matching []string) {
 	for _, name := range names {
-		listed := slices.ContainsFunc(matching, func(other string) bool { return strings.EqualFold(other, name) })
-		if s.priority(name) >= 0 && !listed {
+		if s.priority(name) >= 0 {
 			matching = append(matching, name)
 		}
 	}
