@@ -2,6 +2,7 @@ package doctor
 
 import (
 	"slices"
+	"strings"
 
 	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal/pg"
@@ -25,12 +26,13 @@ const (
 	riskUnconditional  = "no-conditional-writes"
 	riskUnusedSettings = "unused-settings"
 	riskNoDump         = "no-pg-dump"
+	riskSubscriptions  = "asynchronous-subscriptions"
 )
 
 // Risks lists the values of Fault.Risk.
 var Risks = []string{
 	riskNoSQL, riskNoGrants, riskNoRetention, riskNoStore, riskNoProof, riskNoBatching, riskUnlimitedSlots, riskSlotTimeout,
-	riskNoSandbox, riskNoFUSE, riskUnconditional, riskUnusedSettings, riskNoDump,
+	riskNoSandbox, riskNoFUSE, riskUnconditional, riskUnusedSettings, riskNoDump, riskSubscriptions,
 }
 
 // Accept removes the warnings of some risks. A check that has lost one says so, instead of claiming that all is well.
@@ -112,6 +114,10 @@ func serverRisks(r *Report) (list []Fault) {
 			f.Risk = riskNoBatching
 			f.Fault = "the nodes cannot take WAL in batches, which costs them more CPU time under load"
 			f.Cure = "raise the connection limit, or turn off the logging of each statement for the nodes' role with ALTER ROLE ... SET"
+		case c.Name == stream.NeedSubscribers:
+			f.Risk = riskSubscriptions
+			f.Fault = "subscriptions commit asynchronously"
+			f.Cure = "let commits wait for the nodes, and run in the database of each: " + strings.ReplaceAll(c.Remedy, "\n", " ")
 		case c.Name == "idle_replication_slot_timeout":
 			f.Risk = riskSlotTimeout
 			f.Fault = "the " + server + " invalidates idle slots, which can leave a gap in the history"

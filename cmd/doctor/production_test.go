@@ -23,6 +23,7 @@ func TestRisks(t *testing.T) {
 		riskNoBatching:     advise(stream.NeedBatching),
 		riskSlotTimeout:    advise("idle_replication_slot_timeout"),
 		riskUnlimitedSlots: advise("max_slot_wal_keep_size"),
+		riskSubscriptions:  advise(stream.NeedSubscribers),
 		riskNoRetention:    func(r *Report) { r.Retention.Seconds = 0 },
 		riskNoStore:        func(r *Report) { r.Stores = []Store{{Node: "node1", Absent: true}} },
 		riskNoProof:        func(r *Report) { r.Info.Proof = nil },

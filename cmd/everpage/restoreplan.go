@@ -107,7 +107,7 @@ func (r *restore) examine(ctx context.Context, point *target.Point, dir string) 
 	}
 	o = datadir.Options{
 		Purpose: r.purpose,
-		Standby: standby, InPlace: r.inPlace, AllowMissing: r.allowMissing && !r.salvage, KeepDamage: r.mount, Zero: lost,
+		Standby: standby, InPlace: r.inPlace, AllowMissing: r.allowMissing && !r.salvage, KeepDamage: r.mount, Zero: lost, Mounted: r.mount,
 		TablespaceTarget: datadir.TablespacesBeside(dir, r.relocations),
 		WALDir:           r.walDir,
 		LocaleExists:     clone.Locales(),
@@ -145,6 +145,10 @@ func (r *restore) checkSnapshot(ctx context.Context, src *pageapi.Snapshot, clus
 	r.configWarnings = r.configurationWarnings(cluster)
 	if r.needsConfigurationAge(cluster) {
 		r.configWarnings = append(r.configWarnings, r.configurationAge(ctx)...)
+	}
+	if r.standby && r.mount && !cluster.Control.Copy.FullPageWrites {
+		r.configWarnings = append(r.configWarnings, "the primary has full_page_writes off, so this standby cannot repair a page that its mount "+
+			"tears in a crash; on the primary, run: ALTER SYSTEM SET full_page_writes = on; SELECT pg_reload_conf();")
 	}
 	if err := r.checkSortOrder(ctx, src); err != nil {
 		return err

@@ -28,6 +28,7 @@ func (b *builder) overrides(ctx context.Context, r *confReader) []override {
 		out = append(out, b.isolation(ctx, r, &k)...)
 	}
 	out = append(out, b.keepWAL(r)...)
+	out = append(out, b.crashSafety(r)...)
 	return append(out, b.recoverySettings(r.settings)...)
 }
 
@@ -46,6 +47,8 @@ func (r *confReader) apply(overrides []override) {
 		}
 		switch {
 		case SameSetting(was, o.value):
+		case o.name == fullPageWrites: // it must not be undone
+			r.notes = append(r.notes, fmt.Sprintf("%s is 'on' in postgresql.auto.conf, unlike on the source: %s", o.name, o.why))
 		case o.name == "primary_conninfo" || o.name == "restore_command": // they may hold passwords
 			r.notes = append(r.notes, fmt.Sprintf("%s differs from the source: %s", o.name, o.why))
 		default:
@@ -188,6 +191,22 @@ func LocksPerTransaction(source, copied *pg.ControlFile) int32 {
 	}
 	entries := int64(source.MaxLocksPerXact) * holders(source)
 	return max(source.MaxLocksPerXact, int32((entries+holders(copied)-1)/holders(copied)))
+}
+
+const fullPageWrites = "full_page_writes"
+
+// crashSafety returns what a server on a mount needs to recover from a crash, and notes what else it inherits that would
+// prevent that. The source may have had the settings from its command line.
+func (b *builder) crashSafety(r *confReader) []override {
+	isTurnedOff := func(name string) bool { return r.settings[name] != "" && isOff(r.settings[name]) }
+	if isTurnedOff("fsync") && (b.o.Mounted || b.o.InPlace) {
+		r.notes = append(r.notes, "fsync is 'off', as on the source, so a crash of the machine or of a mount can corrupt the server; "+
+			"to change that: ALTER SYSTEM SET fsync = on; SELECT pg_reload_conf();")
+	}
+	if !b.o.Mounted || !isTurnedOff(fullPageWrites) {
+		return nil
+	}
+	return []override{{fullPageWrites, "on", "a mount can tear a page, even on a file system that cannot"}}
 }
 
 // standbyIsolation keeps a new standby from acting on the archive.

@@ -33,6 +33,8 @@ type Options struct {
 	// InPlace keeps the settings with which a primary serves others: its addresses, archiving, standbys and
 	// subscriptions.
 	InPlace bool
+	// Mounted says that the directory will be a mount, on which a crash can tear a page whatever the file system below.
+	Mounted bool
 	// WALKeepSize, if not 0, lowers the wal_keep_size that this or an earlier restore in place sets. It is in bytes.
 	WALKeepSize int64
 	// Standby, if set, plans a standby. At is then the redo pointer of its checkpoint; Timeline, WAL and Histories are

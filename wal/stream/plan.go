@@ -45,6 +45,8 @@ const (
 	NeedSQL         = "SQL connection"
 	NeedBatching    = "batching" // only nodes of release 0.6 report it
 	NeedGrants      = "grants for the configuration"
+	NeedSubscribers = "synchronous_commit of subscriptions"
+	NeedPageImages  = "full_page_writes on the primary" // of a standby
 )
 
 // Need is one prerequisite for following a server.
@@ -136,6 +138,9 @@ func PreflightWithSlots(ctx context.Context, o PlanOptions, otherSlots []string)
 	p.retention()
 	if !standby { // cascading replication is asynchronous
 		p.durability()
+	}
+	if err := p.subscriptions(ctx, sql); err != nil {
+		return Plan{}, err
 	}
 	if err := p.size(ctx, sql); err != nil {
 		return Plan{}, err
@@ -276,6 +281,35 @@ func (p *Plan) durability() {
 			"Name nodes in it only once several of them are streaming: commits hang while too few of the named ones are up"
 	}
 	p.add(n)
+}
+
+// subscriptions: whether the server tells publishers that it has rows which no standby has yet. They never send those again.
+func (p *Plan) subscriptions(ctx context.Context, sql *Conn) error {
+	if sql == nil {
+		return nil
+	}
+	rows, err := sql.rows(ctx, `SELECT datname, subname FROM pg_subscription JOIN pg_database d ON d.oid = subdbid
+		WHERE subenabled AND lower(subsynccommit) IN ('off', 'local', 'false', 'no', '0') ORDER BY 1, 2`)
+	if sqlState(err) == codeInsufficient { // the catalog is public unless somebody has revoked that
+		return nil
+	}
+	if err != nil {
+		return fmt.Errorf("%s: subscriptions: %w", sql.where, serverError(err))
+	}
+	n := Need{What: NeedSubscribers, State: Advised}
+	var names []string
+	for _, row := range rows {
+		database, name := quoteIdent(string(row[0])), quoteIdent(string(row[1]))
+		names = append(names, pg.Text(name+" in database "+database))
+		n.Fix = append(n.Fix, pg.Text("ALTER SUBSCRIPTION "+name+" SET (synchronous_commit = on);"))
+	}
+	if len(names) == 0 {
+		return nil
+	}
+	n.Have = strings.Join(names, ", ")
+	n.Why = "a subscription that commits asynchronously confirms rows to its publisher before the nodes have them, so a take-over can lose them for good"
+	p.add(n)
+	return nil
 }
 
 // size: what the base backup carries.

@@ -137,7 +137,7 @@ func (p *Plan) standby(ctx context.Context, sql *Conn, o PlanOptions) {
 		p.add(Need{What: "synchronous_standby_names", State: Met,
 			Have: p.Server.SynchronousNames + " (without effect until the standby is promoted)"})
 	}
-	n := Need{What: "full_page_writes on the primary", State: Unknown, Want: "on",
+	n := Need{What: NeedPageImages, State: Unknown, Want: "on",
 		Why: "a standby refuses base backups without it"}
 	if sql != nil {
 		row, err := sql.row(ctx, "SELECT full_page_writes FROM pg_control_checkpoint()", 1)
