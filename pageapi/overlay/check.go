@@ -19,6 +19,7 @@ const (
 	pageExempt                    // the two need not agree; it may be evicted with its exact bytes
 	pageSuspect                   // they differ, possibly for a harmless reason; it stays local and is checked again
 	pageMismatched                // they differ; it stays local and is reported
+	pageCorrupt                   // the local page fails its checksum; likewise, but the nodes' version is the right one
 )
 
 // buildLSN is the highest LSN of a page that has not been logged yet (GistBuildLSN).
@@ -28,11 +29,14 @@ func (c *comparison) check(block pg.BlockNumber, page, remote pg.Page) verdict {
 	if bytes.Equal(page, remote) {
 		return pageAgrees
 	}
+	s := c.file.seg
+	key := pg.PageKey{RelFork: s.RelFork, Block: s.first() + block}
+	if c.isCorrupt(key, page, remote) {
+		return pageCorrupt
+	}
 	if !page.Valid() || page.LSN() <= buildLSN {
 		return pageExempt
 	}
-	s := c.file.seg
-	key := pg.PageKey{RelFork: s.RelFork, Block: s.first() + block}
 	switch agreement := redo.ComparePages(key, remote, page, &c.scratch); agreement {
 	case redo.PagesUnknown:
 		return pageExempt
@@ -40,6 +44,19 @@ func (c *comparison) check(block pg.BlockNumber, page, remote pg.Page) verdict {
 		return c.judge(key, page, remote, agreement)
 	}
 	return pageAgrees
+}
+
+// isCorrupt reports whether the server could not read a local page again, of which the nodes have a version. That may be
+// for a byte that a comparison ignores. The write of a page that is older than the last checkpoint is complete, unless
+// the page is not logged.
+func (c *comparison) isCorrupt(key pg.PageKey, page, remote pg.Page) bool {
+	if !c.server.checksums || !c.server.settled || page.LSN() <= buildLSN || page.LSN() > c.server.redo {
+		return false
+	}
+	if page.StoredChecksum() == pg.Checksum(page, key.Block) {
+		return false
+	}
+	return !remote.IsZero() && !c.file.dir.mayBeUnlogged(key.RelFileLocator)
 }
 
 // judge decides on a page that differs from the nodes'.
@@ -58,7 +75,7 @@ func (c *comparison) judge(key pg.PageKey, page, remote pg.Page, agreement redo.
 			return pageMismatched
 		}
 		return pageSuspect
-	case page.LSN() == remote.LSN() && c.mayBeHalfWritten(key, page):
+	case (page.LSN() == remote.LSN() || c.server.checksums) && c.mayBeHalfWritten(key, page):
 		return pageSuspect
 	}
 	return pageMismatched

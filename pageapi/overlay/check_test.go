@@ -95,6 +95,7 @@ const (
 	fateAdopted  pageFate = "evicted with the nodes' bytes"
 	fateKept     pageFate = "kept"
 	fateReported pageFate = "reported"
+	fateCorrupt  pageFate = "reported as corrupt"
 )
 
 func (s *checkScene) fate() pageFate {
@@ -108,6 +109,8 @@ func (s *checkScene) fate() pageFate {
 	})
 	exact, reported := bytes.Equal(got, s.local), s.dir.Mismatch() != ""
 	switch {
+	case freed == 0 && exact && !reported && s.dir.Corruption() != "":
+		return fateCorrupt
 	case freed == 0 && exact && reported:
 		return fateReported
 	case freed == 0 && exact:
@@ -137,6 +140,12 @@ func TestEvictionChecksRedo(t *testing.T) {
 		s.must(s.disk.mkdir("base/6", 0o700))
 		s.must(s.dir.Rmdir("base/6"))
 	}
+	checksums := func(s *checkScene) {
+		s.control.DataChecksumVersion = pg.ChecksumVersion
+		s.checkpoint(checkedRedo)
+		s.local.SetChecksum(0)
+	}
+	flipped := func(offset int) func(*checkScene) { return func(s *checkScene) { s.local[offset] ^= 1 } }
 	type steps []func(*checkScene)
 	for name, c := range map[string]struct {
 		steps        steps
@@ -149,6 +158,12 @@ func TestEvictionChecksRedo(t *testing.T) {
 		"garbage":                  {steps{func(s *checkScene) { rand.Read(s.remote[8:]) }}, fateReported, fateReported},
 		"possibly half written":    {steps{recent}, fateKept, fateReported},
 		"whole by its checksum":    {steps{recent, func(s *checkScene) { s.local.SetChecksum(0) }}, fateReported, fateReported},
+		"wrong, with its checksum": {steps{wrong, checksums}, fateReported, fateReported},
+		"flipped bit":              {steps{checksums, flipped(pg.BlockSize - 1)}, fateCorrupt, fateCorrupt},
+		"flipped in free space":    {steps{checksums, flipped(500)}, fateCorrupt, fateCorrupt},
+		"flipped in the header":    {steps{checksums, flipped(17)}, fateCorrupt, fateCorrupt},
+		"flipped in a recent page": {steps{func(s *checkScene) { s.differ(afterRedo, beforeRedo) }, checksums, flipped(8000)}, fateKept, fateCorrupt},
+		"torn, with checksums":     {steps{checksums, flipped(pg.BlockSize - 1), restarted}, fateKept, fateCorrupt},
 		"dirty buffer":             {steps{func(s *checkScene) { s.differ(beforeRedo, afterRedo) }}, fateExact, fateKept},
 		"discarded buffer":         {steps{func(s *checkScene) { s.differ(beforeRedo-1, beforeRedo) }}, fateKept, fateReported},
 		"all-visible":              {steps{func(s *checkScene) { s.remote.SetFlags(pg.PageAllVisible) }}, fateKept, fateReported},

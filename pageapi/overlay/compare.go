@@ -105,10 +105,10 @@ func (c *comparison) reduceAll(blocks []pg.BlockNumber) error {
 // reduce returns what is stored in place of a page, which it may overwrite. ok is false if the page stays local.
 func (c *comparison) reduce(block pg.BlockNumber, page, remote pg.Page) (diff difference, ok bool) {
 	verdict := c.check(block, page, remote)
-	if verdict == pageMismatched {
-		c.file.recordMismatch(block, page.LSN(), remote.LSN())
+	if verdict == pageMismatched || verdict == pageCorrupt {
+		c.file.recordMismatch(block, page.LSN(), remote.LSN(), verdict == pageCorrupt)
 	}
-	if verdict == pageMismatched || verdict == pageSuspect {
+	if verdict != pageAgrees && verdict != pageExempt {
 		return difference{}, false
 	}
 	// A tool that writes a backup to the directory may verify each byte afterwards, but a server does not.

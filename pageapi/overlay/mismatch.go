@@ -22,7 +22,7 @@ const (
 type mismatches struct {
 	mu       sync.Mutex
 	found    []mismatch
-	saved    int // how many of them are durable
+	unsaved  bool
 	suspects map[pg.PageKey]suspect
 	prunedAt pg.LSN // the redo pointer at which old suspects were last removed
 }
@@ -32,6 +32,8 @@ type mismatch struct {
 	File  string         `json:"file"`
 	Block pg.BlockNumber `json:"block"` // in its fork
 	LSN   pg.LSN         `json:"lsn"`   // of the local page
+
+	Corrupt bool `json:"corrupt,omitempty"` // the local page fails its checksum
 }
 
 // suspect is a local page that lacks a change which the nodes have.
@@ -59,27 +61,39 @@ func (m *mismatches) outlastsCheckpoint(key pg.PageKey, page pg.Page, base, redo
 }
 
 // recordMismatch reports a victim, unless it has been written, truncated or removed during the comparison.
-func (f *File) recordMismatch(block pg.BlockNumber, lsn, remoteLSN pg.LSN) {
+func (f *File) recordMismatch(block pg.BlockNumber, lsn, remoteLSN pg.LSN, corrupt bool) {
 	f.mu.RLock()
 	untouched := f.victims.has[block] && !f.gone
-	entry := mismatch{File: f.path, Block: f.seg.first() + block, LSN: lsn}
+	entry := mismatch{File: f.path, Block: f.seg.first() + block, LSN: lsn, Corrupt: corrupt}
 	f.mu.RUnlock()
 	if untouched && f.dir.mismatches.add(entry) {
 		f.dir.o.Log.Error("page differs from the nodes' version and stays local",
-			"file", entry.File, "block", entry.Block, "lsn", lsn, "node_lsn", remoteLSN, "base", f.dir.Base().LSN)
+			"file", entry.File, "block", entry.Block, "lsn", lsn, "node_lsn", remoteLSN, "base", f.dir.Base().LSN, "fails_checksum", corrupt)
 	}
 }
 
-// add reports whether the page is new and there was room for it.
+// add reports whether the entry is news, and there was room for it. Each of the two kinds has its own room. Release 0.7
+// did not tell them apart, so a known page may turn out to be corrupt.
 func (m *mismatches) add(entry mismatch) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	samePage := func(other mismatch) bool { return other.File == entry.File && other.Block == entry.Block }
-	if len(m.found) >= maxMismatches || slices.ContainsFunc(m.found, samePage) {
+	i := slices.IndexFunc(m.found, samePage)
+	switch {
+	case i >= 0 && entry.Corrupt && !m.found[i].Corrupt && m.found[i].LSN == entry.LSN:
+		m.found[i] = entry
+	case i >= 0, len(m.ofKind(entry.Corrupt)) >= maxMismatches:
 		return false
+	default:
+		m.found = append(m.found, entry)
 	}
-	m.found = append(m.found, entry)
+	m.unsaved = true
 	return true
+}
+
+// ofKind requires m.mu.
+func (m *mismatches) ofKind(corrupt bool) []mismatch {
+	return slices.DeleteFunc(slices.Clone(m.found), func(entry mismatch) bool { return entry.Corrupt != corrupt })
 }
 
 // saveMismatches makes new entries durable. A failure must not stop eviction, so the next call tries again.
@@ -92,7 +106,7 @@ func (d *Dir) saveMismatches() {
 func (m *mismatches) save(d disk) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if m.saved == len(m.found) {
+	if !m.unsaved {
 		return nil
 	}
 	content, err := json.Marshal(m.found)
@@ -102,7 +116,7 @@ func (m *mismatches) save(d disk) error {
 	if err := replaceFile(d, mismatchesFile, content); err != nil {
 		return err
 	}
-	m.saved = len(m.found)
+	m.unsaved = false
 	return nil
 }
 
@@ -116,24 +130,33 @@ func (d *Dir) loadMismatches() error {
 	if err := json.Unmarshal(content, &m.found); err != nil {
 		return fmt.Errorf("%s: %w", mismatchesFile, err)
 	}
-	m.saved = len(m.found)
 	return nil
 }
 
-// Mismatch describes the pages that eviction has found to differ from the nodes'. It is empty if there are none.
+// Mismatch describes the pages that eviction has found to differ from the nodes', apart from those of Corruption. It is
+// empty if there are none.
 func (d *Dir) Mismatch() string {
-	m := &d.mismatches
+	return d.mismatches.describe(false, "page differs from the nodes' version", "pages differ from the nodes' version")
+}
+
+// Corruption describes the local pages that eviction has found to fail their checksums. It is empty if there are none.
+func (d *Dir) Corruption() string {
+	return d.mismatches.describe(true, "page on its disk fails its checksum", "pages on its disk fail their checksums")
+}
+
+func (m *mismatches) describe(corrupt bool, one, several string) string {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if len(m.found) == 0 {
+	found := m.ofKind(corrupt)
+	if len(found) == 0 {
 		return ""
 	}
-	first := fmt.Sprintf("block %d of %s at LSN %s", m.found[0].Block, m.found[0].File, m.found[0].LSN)
-	switch len(m.found) {
-	case 1:
-		return "1 page differs from the nodes' version: " + first
-	case maxMismatches:
-		return fmt.Sprintf("at least %d pages differ from the nodes' version, first %s", maxMismatches, first)
+	first := fmt.Sprintf("block %d of %s at LSN %s", found[0].Block, found[0].File, found[0].LSN)
+	switch {
+	case len(found) == 1:
+		return fmt.Sprintf("1 %s: %s", one, first)
+	case len(found) >= maxMismatches:
+		return fmt.Sprintf("at least %d %s, first %s", maxMismatches, several, first)
 	}
-	return fmt.Sprintf("%d pages differ from the nodes' version, first %s", len(m.found), first)
+	return fmt.Sprintf("%d %s, first %s", len(found), several, first)
 }

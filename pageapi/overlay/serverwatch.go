@@ -12,6 +12,8 @@ import (
 type serverState struct {
 	running bool
 	standby bool
+	// checksums says that it gives each page a checksum.
+	checksums bool
 	// redo is the position before which the server has written all changes; 0: unknown.
 	redo pg.LSN
 	// settled says that both a checkpoint and the base have passed whatever a power cut or a tool has left behind.
@@ -45,6 +47,7 @@ func (d *Dir) observeServer() serverState {
 		return state
 	}
 	state.standby = control.State == pg.DBInArchiveRecovery
+	state.checksums = control.DataChecksumVersion == pg.ChecksumVersion
 	if labelErr == nil || control.BackupStart != 0 {
 		return state
 	}
