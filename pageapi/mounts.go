@@ -46,6 +46,24 @@ type Mount struct {
 	Shutdown   pg.LSN        // where its shutdown checkpoint begins, while it is a primary that is shut down; else 0
 	Mismatch   string        // describes pages that differ from the nodes', which indicates a fault in redo
 	Usage      MountUsage    // of a mount with a size limit
+
+	// Checkpoint, if not zero, makes the nodes check that they follow this directory, and not a copy of it that has the
+	// same ID. It requires KeepsLimit.
+	Checkpoint MountCheckpoint
+}
+
+// MountCheckpoint identifies the last checkpoint of a mount's server.
+type MountCheckpoint struct {
+	LSN  pg.LSN // where its record begins
+	Time int64  // in seconds since 1970
+	Own  bool   // it was written while the reporting process ran, so no copy of the directory has inherited it
+}
+
+// MountReceipt is the answer to a report.
+type MountReceipt struct {
+	// Held says that the lease stays at an earlier position until the nodes have received a checkpoint of this
+	// directory. The pages at Pos and Next are retained all the same.
+	Held bool
 }
 
 // MountUsage describes the disk space and the reads of a mount with a size limit.
@@ -95,8 +113,14 @@ const (
 // ReportMount creates or updates the lease of a mount. It fails with OutOfWindow if a position cannot be pinned, and
 // with Invalid if the cluster cannot have such a mount. See also [ErrMountSuperseded].
 func (c *Client) ReportMount(ctx context.Context, m Mount) error {
+	_, err := c.SendMountReport(ctx, m)
+	return err
+}
+
+// SendMountReport is [Client.ReportMount] with the nodes' answer.
+func (c *Client) SendMountReport(ctx context.Context, m Mount) (MountReceipt, error) {
 	if m.For < 0 || m.For > math.MaxUint32*time.Second {
-		return Errorf(Invalid, "invalid lease duration %s", m.For)
+		return MountReceipt{}, Errorf(Invalid, "invalid lease duration %s", m.For)
 	}
 	req := &pb.ReportMountRequest{
 		Id: m.ID, Holder: pg.Text(m.Holder), Branch: m.Pos.Branch, Lsn: uint64(m.Pos.LSN),
@@ -108,18 +132,29 @@ func (c *Client) ReportMount(ctx context.Context, m Mount) error {
 			Usage: m.Usage.toWire(),
 		},
 	}
+	if last := m.Checkpoint; last.LSN != 0 {
+		req.Checkpoint = &pb.MountCheckpoint{Lsn: uint64(last.LSN), Time: last.Time, Own: last.Own}
+	}
 	resp, err := c.callForMount(ctx, m, func(ctx context.Context, admin pb.AdminServiceClient) (*pb.MountResponse, error) {
 		return admin.ReportMount(ctx, req)
 	})
 	switch {
 	case err != nil:
-		return err
+		return MountReceipt{}, err
 	case resp.Superseded:
-		return &Error{Invalid, ErrMountSuperseded}
+		return MountReceipt{}, &Error{Invalid, ErrMountSuperseded}
 	case resp.KeepsLimit != m.KeepsLimit:
-		return errLimitIgnored
+		return MountReceipt{}, errLimitIgnored
 	}
-	return nil
+	return MountReceipt{Held: resp.Held}, nil
+}
+
+// IsMountRefusal reports whether the nodes have received a report of a mount, and would not record it.
+func IsMountRefusal(err error) bool {
+	if err == nil || errors.Is(err, ErrMountSuperseded) {
+		return false
+	}
+	return CodeOf(err) == Invalid || CodeOf(err) == OutOfWindow
 }
 
 var errLimitIgnored = Errorf(Invalid, "a mount that keeps its limit as a primary requires release 0.7 or later on all nodes")
@@ -139,6 +174,15 @@ func (u MountUsage) toWire() *pb.MountUsage {
 func (c *Client) ReleaseMount(ctx context.Context, m Mount) error {
 	_, err := c.callForMount(ctx, m, func(ctx context.Context, admin pb.AdminServiceClient) (*pb.MountResponse, error) {
 		return admin.ReleaseMount(ctx, &pb.ReleaseMountRequest{Id: m.ID})
+	})
+	return err
+}
+
+// ReleaseUnmounted is [Client.ReleaseMount] for a directory on which no server runs. If the nodes stream the primary
+// that the lease belongs to, this directory is a copy, and the lease stays.
+func (c *Client) ReleaseUnmounted(ctx context.Context, m Mount) error {
+	_, err := c.callForMount(ctx, m, func(ctx context.Context, admin pb.AdminServiceClient) (*pb.MountResponse, error) {
+		return admin.ReleaseMount(ctx, &pb.ReleaseMountRequest{Id: m.ID, Unmounted: true})
 	})
 	return err
 }

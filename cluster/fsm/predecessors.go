@@ -12,18 +12,35 @@ import (
 // A predecessor is a mounted primary that keeps its limit, and whose place the successor of a take-over has taken. It
 // never fetches all pages, so its lease would not end by itself. The rules need only its report and the ancestry of main.
 
-// maxCheckpointBytes bounds the WAL of a checkpoint record, with a page header.
-const maxCheckpointBytes = 256
-
 // IsPredecessor reports whether a lease is that of a predecessor. It pins its pages, but holds no later history.
 func IsPredecessor(s *State, l Lease) bool { return isPredecessor(s, l.Mount.Mount, l.Branch) }
 
 func isPredecessor(s *State, m command.Mount, base uint32) bool {
-	if !m.KeepsLimit || m.Role != command.MountPrimary || m.Timeline == 0 || m.Timeline >= s.TakeOvers.Timeline {
+	return m.KeepsLimit && m.Role == command.MountPrimary && hasSuccessor(s, m.Timeline) && onFollowedSystem(s, base)
+}
+
+// hasSuccessor reports whether a complete take-over began a higher timeline in the ancestry of main.
+func hasSuccessor(s *State, timeline pg.TimelineID) bool {
+	if timeline == 0 || timeline >= s.TakeOvers.Timeline {
 		return false
 	}
-	later := func(tli pg.TimelineID) bool { return tli > m.Timeline }
-	return onFollowedSystem(s, base) && slices.ContainsFunc(successorTimelines(s), later)
+	return slices.ContainsFunc(successorTimelines(s), func(begun pg.TimelineID) bool { return begun > timeline })
+}
+
+// IsReplaced reports whether a take-over has replaced the mounted primary of a system on a timeline. One that keeps its
+// limit exists only to be followed. Any other may be an independent copy, so the nodes must have followed it once.
+func IsReplaced(s *State, system uint64, timeline pg.TimelineID, keepsLimit bool) bool {
+	if !hasSuccessor(s, timeline) || system != s.SystemOf(s.Main).SystemIdentifier {
+		return false
+	}
+	wasFollowed := func(b Branch) bool { return b.Timeline == timeline && onFollowedSystem(s, b.Number) }
+	return keepsLimit || slices.ContainsFunc(s.Branches, wasFollowed)
+}
+
+// OnFollowedTimeline reports whether a mount is a primary on the timeline of main. base is the lineage of its position.
+func OnFollowedTimeline(s *State, m command.Mount, base uint32) bool {
+	main := s.Branch(0)
+	return main != nil && m.Role == command.MountPrimary && m.Timeline == main.Timeline && onFollowedSystem(s, base)
 }
 
 // HandedOver reports whether a mount is a predecessor that has nothing that main lacks, and therefore gets no lease. base
@@ -37,10 +54,17 @@ func HandedOver(s *State, m command.Mount, base uint32) bool {
 			continue
 		}
 		// More WAL after the checkpoint means that the server was started again after its report.
-		endsWithShutdown := m.Shutdown < b.Fork && b.Fork-m.Shutdown <= maxCheckpointBytes
-		return endsWithShutdown && slices.Contains(successorTimelines(s), b.Timeline)
+		return EndsWithCheckpoint(b.Fork, m.Shutdown) && slices.Contains(successorTimelines(s), b.Timeline)
 	}
 	return false
+}
+
+// maxCheckpointBytes bounds the WAL of a checkpoint record, with a page header.
+const maxCheckpointBytes = 256
+
+// EndsWithCheckpoint reports whether WAL ends right after the checkpoint record that begins at an LSN.
+func EndsWithCheckpoint(end, checkpoint pg.LSN) bool {
+	return checkpoint < end && end-checkpoint <= maxCheckpointBytes
 }
 
 // releaseHandedOver ends the leases of the predecessors that reported their shutdown before the take-over was complete.

@@ -124,3 +124,18 @@ func TestPredecessorOnAnOlderHistory(t *testing.T) {
 		t.Errorf("the stopped predecessor is %s", got)
 	}
 }
+
+func TestWhichPrimariesAreReplaced(t *testing.T) {
+	l := withSmallPrimary(t)
+	system := l.s.SystemOf(l.s.Main).SystemIdentifier
+	if IsReplaced(l.s, system, 1, true) {
+		t.Error("the primary is replaced before a take-over")
+	}
+	completeTakeOver(l)
+	if !IsReplaced(l.s, system, 1, true) || !IsReplaced(l.s, system, 1, false) {
+		t.Error("the old primary is not replaced")
+	}
+	if IsReplaced(l.s, system, 2, true) || IsReplaced(l.s, system+1, 1, true) {
+		t.Error("the successor, or the primary of another system, is replaced")
+	}
+}

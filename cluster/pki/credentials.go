@@ -109,6 +109,14 @@ func (c *Credentials) Revoke(serials []string) {
 // Expires returns the expiry time of the endpoint's own certificate.
 func (c *Credentials) Expires() time.Time { return c.now.Load().own.Leaf.NotAfter }
 
+// Leaf returns the endpoint's own certificate, or nil.
+func (c *Credentials) Leaf() *x509.Certificate {
+	if own := c.now.Load().own; own != nil {
+		return own.Leaf
+	}
+	return nil
+}
+
 // Files name certificates on disk. All three may be the same file.
 type Files struct {
 	Authority   string `json:",omitempty"` // trusted CA certificates

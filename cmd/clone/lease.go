@@ -127,7 +127,11 @@ func (k *keeper) endLease(ctx context.Context) (ended bool) {
 const leaseWait = 5 * time.Second
 
 func (k *keeper) withPages(ctx context.Context, fn func(context.Context, *pageapi.Client) error) error {
-	source, err := k.clone.firstSource().reload(k.home.dir(k.clone.Name))
+	return k.home.withPages(ctx, k.clone, fn)
+}
+
+func (h Home) withPages(ctx context.Context, c *Clone, fn func(context.Context, *pageapi.Client) error) error {
+	source, err := c.firstSource().reload(h.dir(c.Name))
 	if err != nil {
 		return err
 	}

@@ -31,6 +31,7 @@ type MountStatus struct {
 	LimitBytes  int64  `json:"limit_bytes,omitempty"` // that is in force; 0 also from a mount of release 0.6
 	Problem     string `json:"problem,omitempty"`
 	Released    bool   `json:"released,omitempty"` // the cluster no longer retains its pages
+	Refused     bool   `json:"refused,omitempty"`  // the cluster refuses its reports, as those of a copy of the primary
 
 	UsedBytes          int64            `json:"used_bytes,omitempty"`  // only with a limit
 	CacheBytes         int64            `json:"cache_bytes,omitempty"` // the part of that which holds remote pages
@@ -95,13 +96,16 @@ func (c *Clone) unregister(ctx context.Context, client *pageapi.Client) {
 	_ = client.ReleaseMount(ctx, c.registration())
 }
 
+// isCopy reports whether the lease with the mount's ID may be that of another directory.
+func (k *keeper) isCopy() bool { return k.clone.KeepsLimit && k.home.mountStatus(k.name).Refused }
+
 // releaseMount ends the registration of a mount whose process has exited.
 func (k *keeper) releaseMount(ctx context.Context) error {
-	if k.clone.MountID == "" || k.home.mountStatus(k.name).Released {
+	if k.clone.MountID == "" || k.home.mountStatus(k.name).Released || k.isCopy() {
 		return nil
 	}
 	err := k.withPages(ctx, func(ctx context.Context, client *pageapi.Client) error {
-		return client.ReleaseMount(ctx, k.clone.registration())
+		return client.ReleaseUnmounted(ctx, k.clone.registration())
 	})
 	if err != nil {
 		return fmt.Errorf(`could not release its pages in the cluster (%w); "everpage doctor" will show how to end the lease`, err)

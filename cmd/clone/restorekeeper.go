@@ -8,12 +8,10 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"strings"
 	"syscall"
 	"time"
 
 	"everpage/cmd/internal/hint"
-	"everpage/pageapi"
 	"everpage/pageapi/fusefs"
 	"everpage/pageapi/overlay"
 	"everpage/wal/disk"
@@ -169,7 +167,7 @@ func (k *keeper) endRestore(ctx context.Context) error {
 	case c.hasAllPages():
 		err = k.moveIntoPlace()
 	case c.hasOverlay():
-		notes = k.abandonedPrimaryNotes()
+		notes = k.abandonedPrimaryNotes(ctx)
 		err = overlay.Abandon(OverlayOf(c.Dir), c.Account.UID)
 	default:
 		unreleased = fmt.Errorf(`%s was not found, so the cluster still retains its pages; if it was deleted, "everpage doctor" will show how to end the lease`, OverlayOf(c.Dir))
@@ -194,9 +192,11 @@ func (k *keeper) endRestore(ctx context.Context) error {
 
 // abandonedPrimaryNotes says how to go on without a small primary. Giving it up is not refused: the nodes have the database,
 // and its disk may be needed for the successor.
-func (k *keeper) abandonedPrimaryNotes() []string {
-	handedOver := strings.Contains(k.home.mountStatus(k.name).Problem, pageapi.ErrMountSuperseded.Error())
-	if !k.clone.KeepsLimit || handedOver || k.home.checkNotFollowed(k.name) == nil {
+func (k *keeper) abandonedPrimaryNotes(ctx context.Context) []string {
+	if !k.clone.KeepsLimit || k.isCopy() || k.home.checkNotFollowed(k.name) == nil {
+		return nil
+	}
+	if k.home.isReplaced(ctx, k.clone) {
 		return nil
 	}
 	return []string{"this was a primary, and any commit that the nodes have not received is only in its pg_wal; if it has no successor yet, run: " +

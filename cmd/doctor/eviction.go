@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"strings"
 
+	"everpage/cmd/internal/advice"
 	"everpage/cmd/internal/mountspace"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal/pg"
@@ -60,9 +61,7 @@ func (m mount) isStranded() bool {
 
 // isSmallPrimary reports whether the mount evicts pages under the primary that the nodes follow.
 func (m mount) isSmallPrimary() bool {
-	r := m.Report
-	replaced := m.Superseded || (r.GetTimeline() != 0 && r.GetTimeline() < m.deployment.Status.GetFollow().GetTimeline())
-	return r.GetKeepsLimit() && r.GetRole() == "primary" && !replaced && !m.isUnfollowed()
+	return m.Report.GetKeepsLimit() && m.isFollowedPrimary()
 }
 
 // replacement says how to put the server on the history that the nodes follow.
@@ -90,7 +89,11 @@ func (m mount) mismatchFault() Fault {
 	f := Fault{
 		Fault: m.name + " has pages that differ from the nodes'",
 		Cause: m.Report.Mismatch + ". The server keeps its own, but a restore, a clone or a take-over would get those of the nodes",
-		Cure:  "report this as a bug; unless you have done so since, start a new history: " + newHistory(m.deployment),
+		Cure: "report this as a bug; unless you have done so since, " +
+			advice.For(advice.Facts{OnlyServer: true}, advice.Setup{NewHistory: newHistory(m.deployment)}),
+	}
+	if m.Report.Problem != "" { // a base backup would copy a corrupt page
+		f.Cure = "first see to the failure that the mount reports; if that leaves its pages as they are, " + f.Cure
 	}
 	if m.Report.Role != "branch" {
 		f.Cure += " After that: " + m.replacement()
@@ -101,11 +104,11 @@ func (m mount) mismatchFault() Fault {
 func (m mount) supersededFault() Fault {
 	f := Fault{
 		Fault: m.name + " was taken over, but its pages are still retained", warning: true,
-		Cause: "it may have changes that its successor lacks",
+		Cause: "it may have changes that its successor lacks; to read them, start its server after: " + m.remount + " --allow-replaced",
 		Cure:  m.disposal(),
 	}
 	if mismatch := m.Report.GetMismatch(); mismatch != "" {
-		f.Cause += ", and the only correct copy of some pages: " + mismatch
+		f.Cause += ". It may also have the only correct copy of some pages: " + mismatch
 	}
 	return f
 }

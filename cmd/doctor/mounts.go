@@ -9,6 +9,7 @@ import (
 	"everpage/cmd/internal/hint"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal/pg"
+	"everpage/wal/stream"
 )
 
 const (
@@ -18,7 +19,7 @@ const (
 )
 
 func hasMounts(r *Report) bool {
-	return slices.ContainsFunc(r.Status.GetLeases(), func(l *pb.LeaseStatus) bool { return l.Mount != nil })
+	return len(mountsOf(r)) > 0 || len(refusedMounts(r)) > 0
 }
 
 // mount is the lease of a mount, with what its findings have in common.
@@ -92,7 +93,55 @@ func mounts(r *Report) (list []Fault) {
 	for _, m := range mountsOf(r) {
 		list = append(list, m.faults()...)
 	}
-	return append(list, asynchronousFaults(r)...)
+	return slices.Concat(list, refusedMounts(r), tornPageFaults(r), asynchronousFaults(r))
+}
+
+// refusedMounts reports each mount once, although it may have tried several nodes.
+func refusedMounts(r *Report) (list []Fault) {
+	for _, n := range r.Status.GetNodes() {
+		for _, refused := range n.GetHealth().GetRefusedMounts() {
+			f := Fault{
+				Fault: "the nodes refuse the reports of a mount that was created as " + refused.Holder,
+				Cause: refused.Reason + ". It can evict nothing new, and its pages may not be retained",
+				Cure: "if it is a copy, as of a machine's snapshot, stop its server and give it up with: everpage restore COPY --unmount --force; " +
+					"otherwise replace it, by a take-over if it is the primary",
+			}
+			isOriginal := func(m mount) bool { return m.lease.Holder == refused.Holder && m.SilentSeconds < refused.Seconds }
+			f.warning = slices.ContainsFunc(mountsOf(r), isOriginal) // that has reported since
+			if !slices.ContainsFunc(list, func(other Fault) bool { return other.Fault == f.Fault }) {
+				list = append(list, f)
+			}
+		}
+	}
+	return list
+}
+
+// tornPageFaults reports servers on mounts that lack the page images with which recovery repairs a torn page. A standby
+// has those of its primary.
+func tornPageFaults(r *Report) (list []Fault) {
+	isOff := func(c *pb.Preflight) bool {
+		return (c.Name == "full_page_writes" || c.Name == stream.NeedPageImages) && strings.HasPrefix(c.Message, "off")
+	}
+	if !slices.ContainsFunc(r.Primary, isOff) {
+		return nil
+	}
+	for _, m := range mountsOf(r) {
+		if m.Report.GetRole() == "standby" || m.isFollowedPrimary() {
+			list = append(list, Fault{
+				Fault: "a crash can corrupt " + m.name,
+				Cause: "full_page_writes is off on the primary, but a mount can tear a page, even on a file system that cannot",
+				Cure:  "on the primary: ALTER SYSTEM SET full_page_writes = on; SELECT pg_reload_conf(); CHECKPOINT;",
+			})
+		}
+	}
+	return list
+}
+
+// isFollowedPrimary reports whether the mount's server is the primary that the nodes follow.
+func (m mount) isFollowedPrimary() bool {
+	r := m.Report
+	replaced := m.Superseded || (r.GetTimeline() != 0 && r.GetTimeline() < m.deployment.Status.GetFollow().GetTimeline())
+	return r.GetRole() == "primary" && !replaced && !m.isUnfollowed()
 }
 
 func (m mount) faults() (list []Fault) {

@@ -62,3 +62,30 @@ func TestMountProgressNamesTheCache(t *testing.T) {
 		}
 	}
 }
+
+func TestMountsNeedFullPageWrites(t *testing.T) {
+	for role, want := range map[string]int{"primary": 1, "standby": 1, "copy": 0, "branch": 0} {
+		r := &Report{Status: &pb.StatusResponse{Leases: []*pb.LeaseStatus{{Mount: &pb.MountStatus{Report: &pb.MountReport{Role: role}}}}}}
+		r.Primary = []*pb.Preflight{{Name: "full_page_writes", Level: "ok", Message: "on"}}
+		if found := tornPageFaults(r); len(found) != 0 {
+			t.Errorf("%s: found %+v", role, found)
+		}
+		r.Primary[0].Message = "off: a reason"
+		if found := tornPageFaults(r); len(found) != want || (want > 0 && found[0].warning) {
+			t.Errorf("%s without page images: found %+v", role, found)
+		}
+	}
+}
+
+func TestRefusedMountIsAFaultUnlessItsOriginalReports(t *testing.T) {
+	health := &pb.NodeHealth{RefusedMounts: []*pb.RefusedMount{{Holder: "/srv/pg on db1", Reason: "why", Seconds: 60}}}
+	for silent, warning := range map[float64]bool{5: true, 90: false} {
+		r := &Report{Status: &pb.StatusResponse{
+			Nodes:  []*pb.NodeStatus{{Health: health}, {Health: health}},
+			Leases: []*pb.LeaseStatus{{Holder: "/srv/pg on db1", Mount: &pb.MountStatus{SilentSeconds: silent}}},
+		}}
+		if found := refusedMounts(r); len(found) != 1 || found[0].warning != warning {
+			t.Errorf("silent for %v s: found %+v", silent, found)
+		}
+	}
+}

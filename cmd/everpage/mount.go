@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"crypto/x509"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -107,9 +108,12 @@ func runMount(ctx context.Context, g *globals, flags *pflag.FlagSet, o fusefs.Op
 	hydrate := make(chan os.Signal, 1)
 	signal.Notify(hydrate, syscall.SIGUSR1)
 	defer signal.Stop(hydrate)
-	return mountserver.Run(ctx, mountserver.Options{
-		Options: o, Origin: from, Client: client, Hydrate: hydrate, Output: os.Stdout, TuneThreads: mayTuneThreads(),
-	})
+	options := mountserver.Options{Options: o, Origin: from, Client: client, Hydrate: hydrate, Output: os.Stdout, TuneThreads: mayTuneThreads()}
+	if dialer, err := source.Access.Dialer(); err == nil && dialer.Own != nil {
+		options.Certificate = func() *x509.Certificate { return dialer.Own().Leaf() }
+		options.CertificateFile = source.Access.TLS.Certificate
+	}
+	return mountserver.Run(ctx, options)
 }
 
 // serverUser is an account by its name, its number or UID:GID, or the owner of a directory.

@@ -57,7 +57,8 @@ DIR is a FUSE mount whose data is stored in DIR.everpage. Pages arrive in the ba
 those that the server is missing. Until all have arrived, reads wait while no node is reachable;
 "everpage status" shows the progress. Afterwards, while the server is stopped, --unmount leaves an
 ordinary directory without copying. After a reboot, "everpage clone supervise" or --remount makes
-DIR available again, and no server can start on it before that.
+DIR available again, and no server can start on it before that. Once a take-over has replaced the
+primary on DIR, the mount stops its server, and --remount fails unless --allow-replaced is given.
 
 With --disk a mounted server stays within that size, and always reads its other pages from the
 nodes. The size must exceed four times max_wal_size. A primary requires --take-over and an object

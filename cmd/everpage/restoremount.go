@@ -17,6 +17,7 @@ import (
 	"everpage/cmd/clone"
 	"everpage/cmd/internal/hint"
 	"everpage/cmd/internal/values"
+	"everpage/cmd/target"
 	"everpage/pageapi"
 	"everpage/pageapi/datadir"
 	"everpage/pageapi/overlay"
@@ -26,6 +27,7 @@ import (
 // mountFlags are the flags of restore that concern a mounted directory.
 type mountFlags struct {
 	mount, remount, unmount, force bool
+	allowReplaced                  bool
 
 	diskFlags
 	clones string
@@ -37,8 +39,9 @@ func (m *mountFlags) flags(f *pflag.FlagSet) {
 	f.BoolVar(&m.remount, "remount", false, "make sure that a directory restored with --mount is available, and show its progress")
 	f.BoolVar(&m.unmount, "unmount", false, "turn a mounted directory that has all pages into an ordinary one; its server must be stopped")
 	f.BoolVar(&m.force, "force", false, "with --unmount: give up a directory that lacks pages, with all that was written to it")
+	f.BoolVar(&m.allowReplaced, "allow-replaced", false, "with --remount: let a primary run that a take-over has replaced, to copy rows out of it")
 	f.StringVar(&m.clones, "clones", defaultClones(), "`directory` of the supervisor that keeps directories mounted")
-	commandLineOnly(f, "mount", "remount", "unmount", "force")
+	commandLineOnly(f, "mount", "remount", "unmount", "force", "allow-replaced")
 }
 
 // commandLineOnly keeps flags from being read from the environment or the configuration file.
@@ -54,6 +57,8 @@ func (m *mountFlags) check() error {
 		return errors.New("only one of --mount, --remount and --unmount can be used")
 	case m.force && !m.unmount:
 		return errors.New("--force requires --unmount")
+	case m.allowReplaced && !m.remount:
+		return errors.New("--allow-replaced requires --remount")
 	}
 	return nil
 }
@@ -275,6 +280,9 @@ func (r *restore) manage(cmd *cobra.Command) error {
 		v.State, v.Fetched, v.Total, v.Problem = directoryDependent, state.Fetched, state.Total, state.Problem
 	}
 	if r.remount {
+		if err := r.checkStanding(cmd.Context(), &v, state.Clone); err != nil {
+			return err
+		}
 		if v.Limit, err = r.applyLimit(cmd.Context(), v, state.Clone); err != nil {
 			return err
 		}
@@ -284,6 +292,20 @@ func (r *restore) manage(cmd *cobra.Command) error {
 		return err
 	}
 	return salvageError(v.Salvage)
+}
+
+// checkStanding refuses a primary that a take-over has replaced, or adds a warning if that is allowed.
+func (r *restore) checkStanding(ctx context.Context, v *mountedDirectory, entry *clone.Clone) error {
+	if v.State != directoryDependent {
+		return nil
+	}
+	home, err := r.home()
+	if err != nil {
+		return err
+	}
+	warning, err := home.CheckStanding(ctx, entry, r.allowReplaced)
+	v.Problem = target.JoinNotes(warning, v.Problem)
+	return err
 }
 
 // warnOfOldMount recognizes a mount process of release 0.5 by its link to the WAL.

@@ -67,6 +67,7 @@ func (t *takeOverFlags) check(inPlace bool) error {
 type takenOver struct {
 	ID             string   `json:"id"`
 	PrimaryAnswers bool     `json:"old_primary_answers"`
+	Clean          bool     `json:"clean"` // the directory provably has all commits of the old primary
 	Warnings       []string `json:"warnings"`
 	GiveBackWith   string   `json:"give_back_with"`
 }
@@ -196,6 +197,7 @@ func (f *fence) raise(ctx context.Context, req *pb.TakeOverRequest) (*pb.TakeOve
 		return nil, f.lift(ctx, pageapi.CallError(address, err))
 	}
 	f.PrimaryAnswers = resp.PrimaryAnswers
+	f.Clean = resp.Clean
 	f.Warnings = append(f.Warnings, resp.Warnings...)
 	return resp, nil
 }
@@ -234,6 +236,9 @@ func (f *fence) confirm(ctx context.Context) error {
 
 // stopStep is the first step after a take-over.
 func (t *takenOver) stopStep() restoreStep {
+	if t.Clean {
+		return restoreStep{Text: "the old primary was shut down cleanly, and nothing is lost; it is fenced, so leave it stopped"}
+	}
 	if t.PrimaryAnswers {
 		return restoreStep{Text: "the old primary is fenced, but still running; stop it now, in immediate mode, so that no waiting commit returns"}
 	}

@@ -13,6 +13,7 @@ package mountserver
 import (
 	"cmp"
 	"context"
+	"crypto/x509"
 	"fmt"
 	"io"
 	"log/slog"
@@ -36,6 +37,10 @@ type Options struct {
 	Client  *pageapi.Client  // is bound to the overlay's source
 	Hydrate <-chan os.Signal // receives when all pages are to be fetched
 	Output  io.Writer        // gets the lines that the supervisor reads
+
+	// Certificate, if not nil, returns what Client shows on a new connection, which it has from CertificateFile.
+	Certificate     func() *x509.Certificate
+	CertificateFile string
 
 	TuneThreads bool // see threads.TuneMount
 }
@@ -88,6 +93,9 @@ func Run(ctx context.Context, o Options) error {
 		s.followServer(s.observe())
 		limit.watch(s.dir)
 	}
+	if err := s.dir.ForbidReplaced(); err != nil { // that permission lasts for one mount
+		o.Log.Warn("could not withdraw the permission to run a replaced primary", "error", err)
+	}
 	if _, err := fmt.Fprintln(o.Output, "ready"); err != nil { // the supervisor would wait for ever
 		return fmt.Errorf("could not report that the mount is ready: %w", err)
 	}
@@ -130,6 +138,7 @@ func (s *server) runRegistered(ctx context.Context) {
 	var reports sync.WaitGroup
 	reports.Go(func() { s.reporter.run(reporting) })
 	reports.Go(func() { s.publishFreeSpace(reporting) })
+	reports.Go(func() { s.followStanding(reporting) })
 	if s.budget != nil {
 		s.evictWhileLimited(ctx)
 	}
@@ -170,7 +179,9 @@ func (s *server) evictWhileLimited(ctx context.Context) {
 func (s *server) watchWhileLimited(ctx context.Context) {
 	var last serverState
 	for s.followLimit() && s.mayEvict() {
-		if state := s.observe(); state != last {
+		state := s.observe()
+		state.checkpoint = last.checkpoint // the next regular report has it
+		if state != last {
 			last = state
 			s.followServer(state)
 			signal(s.reporter.urgent)

@@ -37,6 +37,7 @@ type reporter struct {
 	sentAt  time.Time
 
 	superseded atomic.Bool // the cluster has answered the last report with pageapi.ErrMountSuperseded
+	outdated   atomic.Bool // the cluster may answer the last report differently now
 
 	mu           sync.Mutex
 	remote       int64
@@ -44,6 +45,7 @@ type reporter struct {
 	usage        pageapi.MountUsage
 	delay        pageapi.EvictionDelay
 	problem      error
+	refusal      error // of the last report that the cluster has answered
 }
 
 func newReporter(s *server) *reporter {
@@ -84,6 +86,42 @@ func (r *reporter) setDelay(delay pageapi.EvictionDelay) {
 func (r *reporter) announce() {
 	r.writeStatus(false)
 	signal(r.urgent)
+}
+
+// repeat sends a report at once, even an unchanged one.
+func (r *reporter) repeat() {
+	r.outdated.Store(true)
+	signal(r.urgent)
+}
+
+// isRefused reports whether the cluster has refused the last report.
+func (r *reporter) isRefused() bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.refusal != nil
+}
+
+// isCopy reports whether the lease with the mount's ID may be that of another directory.
+func (r *reporter) isCopy() bool { return r.server.Origin.Registration.KeepsLimit && r.isRefused() }
+
+// noteAnswer records the outcome of a report, and tells the supervisor if that has changed.
+func (r *reporter) noteAnswer(err error) {
+	superseded := errors.Is(err, pageapi.ErrMountSuperseded)
+	changed := r.superseded.Swap(superseded) != superseded
+	var refusal error
+	switch {
+	case pageapi.IsMountRefusal(err):
+		refusal = err
+	case err != nil && !superseded: // no node has answered
+		return
+	}
+	r.mu.Lock()
+	changed = changed || (r.refusal == nil) != (refusal == nil)
+	r.refusal = refusal
+	r.mu.Unlock()
+	if changed {
+		r.writeStatus(false)
+	}
 }
 
 // signal makes a channel with a buffer of one ready.
@@ -149,6 +187,10 @@ func (r *reporter) describe() pageapi.Mount {
 	if m.Role == pageapi.MountBranch {
 		m.For = branchRetention
 	}
+	if m.KeepsLimit {
+		m.Checkpoint = state.checkpoint
+	}
+	certificate := s.certificateProblem()
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	m.RemoteBytes, m.TotalBytes = r.remote, max(r.remote, s.dir.TotalBytes())
@@ -162,6 +204,7 @@ func (r *reporter) describe() pageapi.Mount {
 	if problem := cmp.Or(s.nodes.problem(), r.problem); problem != nil {
 		m.Problem = problem.Error()
 	}
+	m.Problem = joinProblems(s.corruptionProblem(m), certificate, m.Problem)
 	return m
 }
 
@@ -173,12 +216,16 @@ func (r *reporter) writeStatus(released bool) {
 	if r.superseded.Load() {
 		status.Problem = pageapi.ErrMountSuperseded.Error() + ", so its pages are no longer retained"
 	}
+	r.mu.Lock()
+	if r.refusal != nil {
+		status.Refused = true
+		status.Problem = "the nodes refuse its reports: " + r.refusal.Error()
+	}
 	if m.LimitBytes > 0 { // a change of the limit is checked against these
 		status.UsedBytes, status.CacheBytes = m.UsedBytes, m.Usage.CacheBytes
-		r.mu.Lock()
 		status.RemoteByTablespace = r.byTablespace
-		r.mu.Unlock()
 	}
+	r.mu.Unlock()
 	if err := status.Write(r.server.Overlay); err != nil {
 		r.server.Log.Warn("could not write the mount's status", "error", err)
 	}
@@ -208,14 +255,15 @@ func (r *reporter) sendLocked(ctx context.Context) error {
 	}
 	known := r.sent
 	known.Usage.FreeBytes = m.Usage.FreeBytes // other programs change it all the time
-	if m == known && time.Since(r.sentAt) < reportIdleEvery {
+	outdated := r.outdated.Swap(false)
+	if m == known && !outdated && time.Since(r.sentAt) < reportIdleEvery {
 		return nil
 	}
 	// A request that is canceled may still take effect, even after the release.
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), requestTimeout)
 	defer cancel()
-	err := r.server.Client.ReportMount(ctx, m)
-	r.superseded.Store(errors.Is(err, pageapi.ErrMountSuperseded))
+	receipt, err := r.server.Client.SendMountReport(ctx, m)
+	r.noteAnswer(err)
 	if err != nil {
 		if m.Next != r.sent.Next { // the base does not move there, and it may be why the report was refused
 			r.next = r.sent.Next
@@ -224,6 +272,9 @@ func (r *reporter) sendLocked(ctx context.Context) error {
 		return err
 	}
 	r.sent, r.sentAt = m, time.Now()
+	if receipt.Held && m.Checkpoint.Own { // the node may not have ingested it yet
+		r.outdated.Store(true)
+	}
 	return nil
 }
 
@@ -232,6 +283,10 @@ func (r *reporter) release(ctx context.Context) {
 	r.setProblem(nil)
 	r.measure()
 	r.writeStatus(false)
+	if r.isCopy() {
+		r.writeStatus(true)
+		return
+	}
 	for ctx.Err() == nil {
 		short, cancel := context.WithTimeout(ctx, requestTimeout)
 		err := r.server.Client.ReleaseMount(short, r.describe())

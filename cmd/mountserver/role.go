@@ -14,6 +14,8 @@ type serverState struct {
 	timeline    pg.TimelineID
 	shutdown    pg.LSN // as in pageapi.Mount
 	segmentSize int64
+	system      uint64
+	checkpoint  pageapi.MountCheckpoint
 }
 
 // observed is the last known serverState.
@@ -39,6 +41,10 @@ func (s *server) observe() serverState {
 	state.role = s.roleAfter(state.role, control)
 	state.timeline = timelineOf(control)
 	state.segmentSize = int64(control.WALSegmentSize)
+	state.system = control.SystemID
+	if last := state.checkpoint; last.LSN != control.CheckPoint { // the first one that is seen is inherited
+		state.checkpoint = pageapi.MountCheckpoint{LSN: control.CheckPoint, Time: control.Copy.Time, Own: last.LSN != 0}
+	}
 	if state.role == pageapi.MountPrimary && control.State == pg.DBShutdowned {
 		state.shutdown = control.CheckPoint
 	}

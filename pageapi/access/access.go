@@ -81,6 +81,7 @@ var Table = map[string]Rule{
 	"AdminService/ReportMount":       {Roles: reader, Branch: true},
 	"AdminService/ReleaseMount":      {Roles: reader, Branch: true},
 	"AdminService/CheckMount":        {Roles: reader, Branch: true},
+	"AdminService/WatchMount":        {Roles: reader, PerHost: true},
 	"AdminService/PutFreeSpace":      {Roles: reader, PerHost: true},
 	"AdminService/GetFreeSpace":      {Roles: reader, PerHost: true},
 	"AdminService/ReadTail":          {Roles: reader, Branch: true},

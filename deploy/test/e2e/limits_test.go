@@ -107,6 +107,7 @@ func readerRequests(t *testing.T, p planted) map[string]proto.Message {
 		"AdminService/ReportMount":        &pb.ReportMountRequest{Id: "m", Branch: branch, Lsn: lsn, Report: &pb.MountReport{Role: "branch"}},
 		"AdminService/ReleaseMount":       &pb.ReleaseMountRequest{Id: "m"},
 		"AdminService/CheckMount":         &pb.CheckMountRequest{Id: "m", Lsn: lsn},
+		"AdminService/WatchMount":         &pb.WatchMountRequest{Id: "m", Timeline: 1},
 		"AdminService/PutFreeSpace":       &pb.PutFreeSpaceRequest{Mount: "m", Last: true},
 		"AdminService/GetFreeSpace":       &pb.GetFreeSpaceRequest{Timeline: 1},
 		"AdminService/ReadTail":           &pb.ReadTailRequest{Branch: branch, Lsn: lsn},

@@ -156,7 +156,7 @@ var may = map[string][]string{
 	"cmd/everpage/internal/routine": {"pageapi", "pageapi/pagepb", "wal/pg"},
 	"cmd/sortorder":                 {"pageapi/datadir", "pageapi/pgcatalog", "wal/pg"},
 	"cmd/internal/restorecmd":       {"wal"},
-	"cmd/mountserver":               {"cmd/clone", "pageapi", "pageapi/datadir", "pageapi/fusefs", "pageapi/overlay", "wal/disk", "wal/pg", "wal/retry"},
+	"cmd/mountserver":               {"cluster/pki", "cmd/clone", "pageapi", "pageapi/datadir", "pageapi/fusefs", "pageapi/overlay", "wal/disk", "wal/pg", "wal/retry"},
 	"cmd/replay":                    {"cluster/link", "cmd/clone", "pageapi/datadir", "pageapi/pgcatalog", "redo", "wal", "wal/disk", "wal/heap", "wal/pg", "wal/retry", "wal/stream"},
 	"cmd/internal/sources":          {"cluster/fsm", "pageapi", "pageapi/pagepb"},
 	"cmd/endpoint/sqlproxy":         {"pageapi/datadir", "wal/pg"},

@@ -174,7 +174,7 @@ func planAttach(s *cluster.State, st target, p applicant, conninfo string, kind 
 	case st.Conninfo == conninfo && st.Kind == kind:
 		return attachAgain, nil
 	case st.Imported && server.Timeline < st.Timeline && !server.InRecovery:
-		return step, withAttachHint(fmt.Errorf("%w: the server is on timeline %d, the history is on timeline %d; "+
+		return step, withAttachHint(s, fmt.Errorf("%w: the server is on timeline %d, the history is on timeline %d; "+
 			"the server is the old primary or a copy from before the last promotion", stream.ErrTimeline, server.Timeline, st.Timeline))
 	case p.isRelative() && p.verdict == succession.NeedsNewHistory:
 		return step, p.checkContinues(false)
@@ -229,7 +229,7 @@ func (a *Attacher) DryAttach(ctx context.Context, conninfo string, kind pg.Serve
 	case server.InRecovery && (server.Timeline < st.Timeline || (server.Timeline == st.Timeline && server.Position < applied)):
 		c.Message = "the current history will continue when the standby has caught up with it"
 	case server.Timeline == st.Timeline && server.Position < applied:
-		c.Level, c.Remedy = LevelError, "attach the correct server, or start a new history with --new-history"
+		c.Level, c.Remedy = LevelError, "attach the correct server; or, "+outdatedRemedy(s)
 		c.Message = fmt.Sprintf("the server is at %s, but the history extends to %s on the same timeline: "+
 			"the server is a restored copy or was rolled back", server.Position, applied)
 	default:

@@ -8,6 +8,8 @@ import (
 
 	"everpage/cluster"
 	"everpage/cluster/command"
+	"everpage/cluster/fsm"
+	"everpage/cmd/internal/advice"
 	"everpage/cmd/node/internal/succession"
 	"everpage/wal/disk"
 	"everpage/wal/pg"
@@ -58,7 +60,7 @@ func (f *feed) restartHistory(ctx context.Context, hole string, reason error) er
 	}
 	server := found.server()
 	if server.SystemID != st.SystemIdentifier || server.Major != st.Major || server.Timeline < st.Newest {
-		return withAttachHint(reason)
+		return withAttachHint(f.cluster.State(), reason)
 	}
 	if found.verdict != succession.Follow && !server.InRecovery {
 		return errors.Join(reason, found.judgment)
@@ -117,7 +119,7 @@ func (f *feed) checkSpace(ctx context.Context, conninfo string) error {
 }
 
 // withAttachHint adds the applicable attach command to the error for a rejected server.
-func withAttachHint(err error) error {
+func withAttachHint(s *cluster.State, err error) error {
 	if errors.Is(err, stream.ErrSystem) {
 		return fmt.Errorf("%w\nIf an empty server has taken the place of a lost primary, stop it and restore the primary, as \"everpage doctor\" describes. "+
 			"If this is the correct server, run \"everpage attach CONNINFO\" to start a new history; the old one is kept", err)
@@ -127,11 +129,29 @@ func withAttachHint(err error) error {
 			return fmt.Errorf("%w\nIf this is the correct server, run \"everpage attach CONNINFO\" to start a new history; the old one is kept", err)
 		}
 	}
-	for _, older := range []error{stream.ErrTimeline, stream.ErrBehind, stream.ErrDiverged} {
-		if errors.Is(err, older) {
-			return fmt.Errorf("%w\nIf this is the correct server, run \"everpage attach CONNINFO --new-history\" to start a new history; "+
-				"the old one is kept", err)
-		}
+	if isOutdatedServer(err) {
+		return fmt.Errorf("%w; %s", err, outdatedRemedy(s))
 	}
 	return err
+}
+
+// isOutdatedServer reports whether a server was rejected because it lacks WAL that the nodes have.
+func isOutdatedServer(err error) bool {
+	return errors.Is(err, stream.ErrTimeline) || errors.Is(err, stream.ErrBehind) || errors.Is(err, stream.ErrDiverged)
+}
+
+// outdatedRemedy is the advice for such a server.
+func outdatedRemedy(s *cluster.State) string {
+	const deliberate = `if it was set back on purpose, and is to go on without the nodes' later commits, run "everpage attach CONNINFO --new-history", ` +
+		"which keeps the present history"
+	if s.Follow.Kind != pg.KindPrimary { // the primary has those commits too, and cannot be taken over from here
+		return deliberate
+	}
+	var setup advice.Setup
+	for _, l := range s.Leases {
+		if l.Mount.KeepsLimit && fsm.OnFollowedTimeline(s, l.Mount.Mount, l.Branch) {
+			setup.Limit = l.Mount.LimitBytes
+		}
+	}
+	return advice.For(advice.Facts{OnlyNodes: true}, setup) + "; " + deliberate
 }

@@ -192,7 +192,7 @@ func (f *feed) receive(ctx context.Context) error {
 		case errors.Is(err, stream.ErrSegment) && f.st.Until == 0 && f.cluster.IsLeader(): // pg_resetwal --wal-segsize
 			err = f.restartHistory(ctx, err.Error(), err)
 		default:
-			err = withAttachHint(err)
+			err = withAttachHint(f.cluster.State(), err)
 		}
 		if err != nil && ctx.Err() == nil { // a new lineage cancels ctx, also while it is being proposed
 			f.status.set(StateStopped, err.Error())

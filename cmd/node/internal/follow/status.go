@@ -128,14 +128,26 @@ func (f *Follower) Status() Status {
 		if !strings.HasPrefix(s.Message, survey.FedFrom) { // otherwise the report dates from when the node had a slot
 			s.PrimaryEnd = w.receiver.Status().ServerEnd
 		}
-		if j := bestJudgment(w.receiver.Status().Err); j != nil && s.State == StateStopped {
-			s.Remedy = j.remedy()
+		if s.State == StateStopped {
+			s.Remedy = f.remedyFor(w.receiver.Status().Err)
 		}
 	}
 	if err := f.store.Stats().WriteErr; err != nil {
 		s.Warnings = append(s.Warnings, "could not write to the page store: "+err.Error())
 	}
 	return s
+}
+
+// remedyFor is empty unless the receiver's error is about a server that is not followed. One on another timeline may be a
+// restore that is about to be followed.
+func (f *Follower) remedyFor(err error) string {
+	if j := bestJudgment(err); j != nil {
+		return j.remedy()
+	}
+	if errors.Is(err, stream.ErrBehind) || errors.Is(err, stream.ErrDiverged) {
+		return outdatedRemedy(f.cluster.State())
+	}
+	return ""
 }
 
 // Behind explains why an LSN is not readable yet. An lsn of 0 stands for the consistency point.

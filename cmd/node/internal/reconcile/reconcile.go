@@ -26,6 +26,7 @@ import (
 	"everpage/backup/store"
 	"everpage/cluster/command"
 	"everpage/cluster/fsm"
+	"everpage/cmd/internal/advice"
 	"everpage/cmd/node/internal/duty"
 	"everpage/wal/retry"
 )
@@ -48,8 +49,19 @@ var ErrOutdated = errors.New("the object store is newer than this cluster's stat
 
 var errClaimLost = errors.New("the object store has lost this cluster's claim; it is claimed again unless another cluster writes there")
 
-const remedy = `to continue from the object store, stop all nodes, move their data directories aside, and start one with --recover; ` +
-	`to continue from the nodes' data instead, restart all nodes with an empty location as --store, and run "everpage backup now --rebuild"`
+// remedy is for nodes that disagree with a store whose newest root is given, if it has one. A mount that it lists may have
+// evicted pages that the nodes lack.
+func remedy(root *backup.Root) string {
+	if root != nil {
+		for _, l := range root.Leases {
+			if l.Mount.ID != "" && l.Mount.Role != command.MountBranch {
+				return fmt.Sprintf("the mounted %s %s may depend on pages that only the object store has: %s",
+					l.Mount.Role, l.Holder, advice.For(advice.Facts{OnlyStore: true}, advice.Setup{}))
+			}
+		}
+	}
+	return advice.For(advice.Facts{}, advice.Setup{})
+}
 
 // emptyRemedy is for a cluster without any source, such as one that a member has founded on a new disk.
 const emptyRemedy = `this cluster has no history; to make this node a member of the owner, stop it, move its data directory aside, ` +
@@ -224,12 +236,12 @@ func (r *Reconciler) check(ctx context.Context, found *outcome) error {
 		if !s.InUse() && len(s.Sources) == 0 {
 			return duty.WithRemedy(r.opt.Owner.TakenBy(claim), emptyRemedy)
 		}
-		return duty.WithRemedy(r.opt.Owner.TakenBy(claim), remedy)
+		return duty.WithRemedy(r.opt.Owner.TakenBy(claim), remedy(root))
 	case relation == foreign && claim.Number == 0:
-		return duty.WithRemedy(fmt.Errorf("%w: %s has %s", backup.ErrTaken, r.opt.Objects, describe(root)), remedy)
+		return duty.WithRemedy(fmt.Errorf("%w: %s has %s", backup.ErrTaken, r.opt.Objects, describe(root)), remedy(root))
 	case relation == newer:
 		return fmt.Errorf("%w: %s has %s that the cluster does not know, as when a disk was set back to a snapshot; "+
-			"the backup was left as it is; %s", ErrOutdated, r.opt.Objects, describe(root), remedy)
+			"the backup was left as it is; %s", ErrOutdated, r.opt.Objects, describe(root), remedy(root))
 	}
 	// A foreign root under this cluster's claim was in flight when a recovery took the store from a live owner.
 	return nil
@@ -285,7 +297,8 @@ func (r *Reconciler) reclaim(ctx context.Context) error {
 		return err
 	}
 	if live {
-		return duty.WithRemedy(owner.TakenBy(claim), remedy)
+		root, _ := r.readRoot(ctx) // it only refines the advice
+		return duty.WithRemedy(owner.TakenBy(claim), remedy(root))
 	}
 	r.opt.Log.Warn("claiming the object store again: it was set back, or its newest claim is damaged", "store", owner.Store.String())
 	if err := owner.Supersede(ctx, claim); err != nil {

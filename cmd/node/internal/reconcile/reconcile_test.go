@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"hash/crc32"
 	"log/slog"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -253,4 +254,15 @@ func TestWriterNoticesASuccessor(t *testing.T) {
 			t.Errorf("after the store was taken: %s (%v)", r.State(), err)
 		}
 	})
+}
+
+func TestNoRebuildWhileAMountDependsOnTheStore(t *testing.T) {
+	root := &backup.Root{Leases: []backup.Lease{{Holder: "a clone"}}}
+	if got := remedy(root); !strings.Contains(got, "--rebuild") {
+		t.Errorf("without a mount: %s", got)
+	}
+	root.Leases = append(root.Leases, backup.Lease{Holder: "/srv/pg on db1", Mount: backup.Mount{ID: "m", Role: "primary"}})
+	if got := remedy(root); strings.Contains(got, "--rebuild") || !strings.Contains(got, "--recover") || !strings.Contains(got, "/srv/pg") {
+		t.Errorf("with a mount: %s", got)
+	}
 }

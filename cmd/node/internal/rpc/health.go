@@ -34,6 +34,7 @@ func (n *Services) health(writeErr error) *pb.NodeHealth {
 		h.UnusedSettings = append(h.UnusedSettings, proto.CloneOf(unused)) // the texts of a response may be rewritten
 	}
 	h.Store = n.StoreHealth()
+	h.RefusedMounts = n.refusals.lasting()
 	seen := n.follow.Slots.Last()
 	if seen.Err != nil {
 		h.SlotsError = pg.Text(seen.Err.Error())

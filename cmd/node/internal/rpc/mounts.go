@@ -28,16 +28,31 @@ func (a *admin) ReportMount(ctx context.Context, req *pb.ReportMountRequest) (*p
 		return nil, pageapi.StatusError(err)
 	}
 	c.Owner = ownerOf(pageapi.Caller(ctx))
+	held, err := a.recordReport(ctx, c, req.Checkpoint)
+	if pageapi.IsMountRefusal(err) {
+		a.n.refusals.add(c, err)
+	}
+	if err != nil {
+		return nil, pageapi.StatusError(err)
+	}
+	return &pb.MountResponse{KeepsLimit: c.KeepsLimit, Held: held, Superseded: fsm.HandedOver(a.n.cluster.State(), c.Mount, c.At.Branch)}, nil
+}
+
+// recordReport creates or updates a lease. See screenReport for held.
+func (a *admin) recordReport(ctx context.Context, c *command.PutMount, last *pb.MountCheckpoint) (held bool, err error) {
 	if needsAdmission(a.n.cluster.State(), c) {
 		if err := a.admitMount(ctx, c); err != nil {
-			return nil, pageapi.StatusError(err)
+			return false, err
 		}
 	}
-	fitFormat(&c.Mount, a.n.cluster.State().Format)
-	if _, err := a.n.cluster.Propose(ctx, c); err != nil {
-		return nil, pageapi.StatusError(leaseError(err))
+	s := a.n.cluster.State()
+	held, err = a.n.screenReport(s, c, last)
+	if err != nil {
+		return false, err
 	}
-	return &pb.MountResponse{KeepsLimit: c.KeepsLimit, Superseded: fsm.HandedOver(a.n.cluster.State(), c.Mount, c.At.Branch)}, nil
+	fitFormat(&c.Mount, s.Format)
+	_, err = a.n.cluster.Propose(ctx, c)
+	return held, leaseError(err)
 }
 
 // needsAdmission reports whether a report creates a lease, or makes a mount keep its limit.
@@ -133,7 +148,7 @@ func (a *admin) ReleaseMount(ctx context.Context, req *pb.ReleaseMountRequest) (
 	if req.Lease != 0 {
 		l = s.Lease(req.Lease)
 	}
-	if l == nil {
+	if l == nil || (req.Unmounted && a.n.isStreamed(s, l)) { // the latter lease is that of the caller's original
 		return &pb.MountResponse{}, nil
 	}
 	if req.Lease != 0 {
@@ -175,11 +190,12 @@ func (a *admin) CheckMount(ctx context.Context, req *pb.CheckMountRequest) (*pb.
 // unstoredOf names what the object store lacks of the positions in a request. They must be those of the lease.
 func unstoredOf(s *fsm.State, req *pb.CheckMountRequest) (string, error) {
 	l := fsm.FindMount(s, req.Id)
-	if l == nil || l.LSN != pg.LSN(req.Lsn) {
+	next := pg.LSN(req.NextLsn)
+	held := l != nil && l.LSN < pg.LSN(req.Lsn) && next != 0 // see screenReport
+	if l == nil || (l.LSN != pg.LSN(req.Lsn) && !held) {
 		return "", pageapi.Errorf(pageapi.NotFound, "the mount has no lease at %s", pg.LSN(req.Lsn))
 	}
 	missing := unstored(l.Mount.Backup, l.LSN)
-	next := pg.LSN(req.NextLsn)
 	if next == 0 {
 		return missing, nil
 	}

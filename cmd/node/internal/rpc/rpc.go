@@ -88,6 +88,8 @@ type Services struct {
 	saver      leaseSaver
 	counted    leftBehindCache
 	freeSpace  *freespace.Store
+	watchers   watchers
+	refusals   refusals
 	inspectors atomic.Int32 // see Inspect
 
 	isBranch bool      // they are the view of a branch, whose name source has

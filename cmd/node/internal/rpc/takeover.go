@@ -51,7 +51,7 @@ func (a *admin) TakeOver(ctx context.Context, req *pb.TakeOverRequest) (*pb.Take
 		}
 	}
 	before := succession.Assess(hostNames(s), a.n.askWitnesses(ctx, s, s.Nodes, ""))
-	if err := a.n.checkTakeOver(s, req, before); err != nil {
+	if err := a.n.checkTakeOver(s, req, before, mountedPrimaryOf(a.n.cluster.State())); err != nil {
 		return nil, adminError(err)
 	}
 
@@ -89,13 +89,26 @@ func (n *Services) collectFences(ctx context.Context, req *pb.TakeOverRequest, b
 		responsive := slices.DeleteFunc(slices.Clone(s.Nodes), func(node fsm.Node) bool { return slices.Contains(before.Silent, node.Name) })
 		after = before.Confirm(hostNames(s), n.askWitnesses(ctx, s, responsive, req.Id))
 	}
+	old := mountedPrimaryOf(n.cluster.State())
+	confirmed := false
+	if old.IsMount() && !req.HasTarget && !after.PrimaryAnswers {
+		var shutdown pg.LSN
+		shutdown, confirmed = n.confirmShutdown(ctx, old, req.Id)
+		if confirmed {
+			old.Mount.Shutdown = shutdown
+		}
+	}
 	if n.cluster.State().TakeOvers.Pending.ID != req.Id {
 		return nil, errTakeOverEnded
 	}
-	if err := n.checkTakeOver(s, req, after); err != nil {
+	if err := n.checkTakeOver(s, req, after, old); err != nil {
 		return nil, err
 	}
-	resp := &pb.TakeOverResponse{Branch: s.Main, EndLsn: uint64(after.End), PrimaryAnswers: after.PrimaryAnswers, Warnings: after.Caveats()}
+	resp := &pb.TakeOverResponse{Branch: s.Main, EndLsn: uint64(after.End), PrimaryAnswers: after.PrimaryAnswers}
+	resp.Clean = confirmed && fsm.EndsWithCheckpoint(after.End, old.Mount.Shutdown)
+	if !resp.Clean {
+		resp.Warnings = after.Caveats()
+	}
 	if after.Risk != nil {
 		resp.Warnings = append(resp.Warnings, after.Risk.Error())
 	}
@@ -112,8 +125,28 @@ func (n *Services) collectFences(ctx context.Context, req *pb.TakeOverRequest, b
 
 var errTakeOverEnded = follow.StateErrorf("the take-over was given back, or replaced by a later one")
 
+// mountedPrimaryOf returns the lease of the primary that the nodes follow. It is zero unless that is a mount.
+func mountedPrimaryOf(s *cluster.State) fsm.Lease {
+	for _, l := range s.Leases {
+		if fsm.OnFollowedTimeline(s, l.Mount.Mount, l.Branch) {
+			return l
+		}
+	}
+	return fsm.Lease{}
+}
+
+// undeliveredError says how the nodes get the rest of the WAL of a mounted primary that is shut down.
+func undeliveredError(s *cluster.State, old fsm.Lease, end pg.LSN) error {
+	steps := `start its server, wait until "everpage status" shows that the nodes stream, stop it again, and repeat this command`
+	if earlier := s.TakeOvers.Pending.ID; earlier != "" {
+		steps = `run "everpage history give-back ` + earlier + `", then ` + steps
+	}
+	return fmt.Errorf("%s was shut down at %s, but the nodes have its WAL only up to %s; to deliver the rest, %s", old.Holder, old.Mount.Shutdown, end, steps)
+}
+
 // checkTakeOver refuses a take-over that could lose commits without a target, or hold up a primary during a full copy.
-func (n *Services) checkTakeOver(s *cluster.State, req *pb.TakeOverRequest, a succession.Assessment) error {
+// old is the result of mountedPrimaryOf.
+func (n *Services) checkTakeOver(s *cluster.State, req *pb.TakeOverRequest, a succession.Assessment, old fsm.Lease) error {
 	if a.PrimaryAnswers && !req.Mount {
 		return follow.StateErrorf("the primary still answers, and its commits would wait until all pages are copied; stop it first, or add --mount")
 	}
@@ -127,6 +160,8 @@ func (n *Services) checkTakeOver(s *cluster.State, req *pb.TakeOverRequest, a su
 		risk = errors.New("the server was not attached as a primary, so commits need not wait for the nodes")
 	case n.objects.EndsEarly(s.Main):
 		risk = errors.New(endsEarly)
+	case risk == nil && old.Mount.Shutdown != 0 && old.Mount.Shutdown >= a.End:
+		risk = undeliveredError(s, old, a.End)
 	}
 	if risk == nil || req.HasTarget {
 		return nil

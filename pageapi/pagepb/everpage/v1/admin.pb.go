@@ -733,6 +733,7 @@ type TakeOverResponse struct {
 	PrimaryAnswers bool                   `protobuf:"varint,3,opt,name=primary_answers,json=primaryAnswers,proto3" json:"primary_answers,omitempty"`
 	Setting        *string                `protobuf:"bytes,4,opt,name=setting,proto3,oneof" json:"setting,omitempty"` // synchronous_standby_names as last seen
 	Warnings       []string               `protobuf:"bytes,5,rep,name=warnings,proto3" json:"warnings,omitempty"`
+	Clean          bool                   `protobuf:"varint,6,opt,name=clean,proto3" json:"clean,omitempty"` // end_lsn follows the old primary's shutdown checkpoint, and no server has started there since
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -800,6 +801,13 @@ func (x *TakeOverResponse) GetWarnings() []string {
 		return x.Warnings
 	}
 	return nil
+}
+
+func (x *TakeOverResponse) GetClean() bool {
+	if x != nil {
+		return x.Clean
+	}
+	return false
 }
 
 type ConfirmTakeOverRequest struct {
@@ -2025,6 +2033,7 @@ type ReportMountRequest struct {
 	History       bool                   `protobuf:"varint,5,opt,name=history,proto3" json:"history,omitempty"` // it also needs the history after lsn
 	Seconds       uint32                 `protobuf:"varint,6,opt,name=seconds,proto3" json:"seconds,omitempty"` // until the lease ends without another report; 0: never
 	Report        *MountReport           `protobuf:"bytes,7,opt,name=report,proto3" json:"report,omitempty"`
+	Checkpoint    *MountCheckpoint       `protobuf:"bytes,8,opt,name=checkpoint,proto3" json:"checkpoint,omitempty"` // only from a mount that keeps its limit
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2108,17 +2117,223 @@ func (x *ReportMountRequest) GetReport() *MountReport {
 	return nil
 }
 
+func (x *ReportMountRequest) GetCheckpoint() *MountCheckpoint {
+	if x != nil {
+		return x.Checkpoint
+	}
+	return nil
+}
+
+// MountCheckpoint has the fields of pageapi.MountCheckpoint.
+type MountCheckpoint struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Lsn           uint64                 `protobuf:"varint,1,opt,name=lsn,proto3" json:"lsn,omitempty"`
+	Time          int64                  `protobuf:"varint,2,opt,name=time,proto3" json:"time,omitempty"`
+	Own           bool                   `protobuf:"varint,3,opt,name=own,proto3" json:"own,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MountCheckpoint) Reset() {
+	*x = MountCheckpoint{}
+	mi := &file_everpage_v1_admin_proto_msgTypes[29]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MountCheckpoint) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MountCheckpoint) ProtoMessage() {}
+
+func (x *MountCheckpoint) ProtoReflect() protoreflect.Message {
+	mi := &file_everpage_v1_admin_proto_msgTypes[29]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MountCheckpoint.ProtoReflect.Descriptor instead.
+func (*MountCheckpoint) Descriptor() ([]byte, []int) {
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{29}
+}
+
+func (x *MountCheckpoint) GetLsn() uint64 {
+	if x != nil {
+		return x.Lsn
+	}
+	return 0
+}
+
+func (x *MountCheckpoint) GetTime() int64 {
+	if x != nil {
+		return x.Time
+	}
+	return 0
+}
+
+func (x *MountCheckpoint) GetOwn() bool {
+	if x != nil {
+		return x.Own
+	}
+	return false
+}
+
+type WatchMountRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Id            string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"` // empty: the caller does not speak for a mount
+	SystemId      uint64                 `protobuf:"varint,2,opt,name=system_id,json=systemId,proto3" json:"system_id,omitempty"`
+	Timeline      uint32                 `protobuf:"varint,3,opt,name=timeline,proto3" json:"timeline,omitempty"`
+	KeepsLimit    bool                   `protobuf:"varint,4,opt,name=keeps_limit,json=keepsLimit,proto3" json:"keeps_limit,omitempty"`
+	ShutdownLsn   uint64                 `protobuf:"varint,5,opt,name=shutdown_lsn,json=shutdownLsn,proto3" json:"shutdown_lsn,omitempty"` // as in MountReport, and read after known was received
+	Known         *MountStanding         `protobuf:"bytes,6,opt,name=known,proto3" json:"known,omitempty"`                                 // the node waits up to a second for another answer; absent: it answers at once
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *WatchMountRequest) Reset() {
+	*x = WatchMountRequest{}
+	mi := &file_everpage_v1_admin_proto_msgTypes[30]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *WatchMountRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*WatchMountRequest) ProtoMessage() {}
+
+func (x *WatchMountRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_everpage_v1_admin_proto_msgTypes[30]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use WatchMountRequest.ProtoReflect.Descriptor instead.
+func (*WatchMountRequest) Descriptor() ([]byte, []int) {
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{30}
+}
+
+func (x *WatchMountRequest) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *WatchMountRequest) GetSystemId() uint64 {
+	if x != nil {
+		return x.SystemId
+	}
+	return 0
+}
+
+func (x *WatchMountRequest) GetTimeline() uint32 {
+	if x != nil {
+		return x.Timeline
+	}
+	return 0
+}
+
+func (x *WatchMountRequest) GetKeepsLimit() bool {
+	if x != nil {
+		return x.KeepsLimit
+	}
+	return false
+}
+
+func (x *WatchMountRequest) GetShutdownLsn() uint64 {
+	if x != nil {
+		return x.ShutdownLsn
+	}
+	return 0
+}
+
+func (x *WatchMountRequest) GetKnown() *MountStanding {
+	if x != nil {
+		return x.Known
+	}
+	return nil
+}
+
+// MountStanding has the fields of pageapi.MountStanding.
+type MountStanding struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	TakeOver      string                 `protobuf:"bytes,1,opt,name=take_over,json=takeOver,proto3" json:"take_over,omitempty"`
+	Replaced      bool                   `protobuf:"varint,2,opt,name=replaced,proto3" json:"replaced,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *MountStanding) Reset() {
+	*x = MountStanding{}
+	mi := &file_everpage_v1_admin_proto_msgTypes[31]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *MountStanding) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*MountStanding) ProtoMessage() {}
+
+func (x *MountStanding) ProtoReflect() protoreflect.Message {
+	mi := &file_everpage_v1_admin_proto_msgTypes[31]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use MountStanding.ProtoReflect.Descriptor instead.
+func (*MountStanding) Descriptor() ([]byte, []int) {
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{31}
+}
+
+func (x *MountStanding) GetTakeOver() string {
+	if x != nil {
+		return x.TakeOver
+	}
+	return ""
+}
+
+func (x *MountStanding) GetReplaced() bool {
+	if x != nil {
+		return x.Replaced
+	}
+	return false
+}
+
 type ReleaseMountRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Id            string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
-	Lease         uint64                 `protobuf:"varint,2,opt,name=lease,proto3" json:"lease,omitempty"` // in place of id: any lease, which its owner or an admin ends by force
+	Lease         uint64                 `protobuf:"varint,2,opt,name=lease,proto3" json:"lease,omitempty"`         // in place of id: any lease, which its owner or an admin ends by force
+	Unmounted     bool                   `protobuf:"varint,3,opt,name=unmounted,proto3" json:"unmounted,omitempty"` // with id: no server runs on the caller's directory
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ReleaseMountRequest) Reset() {
 	*x = ReleaseMountRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[29]
+	mi := &file_everpage_v1_admin_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2130,7 +2345,7 @@ func (x *ReleaseMountRequest) String() string {
 func (*ReleaseMountRequest) ProtoMessage() {}
 
 func (x *ReleaseMountRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[29]
+	mi := &file_everpage_v1_admin_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2143,7 +2358,7 @@ func (x *ReleaseMountRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReleaseMountRequest.ProtoReflect.Descriptor instead.
 func (*ReleaseMountRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{29}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *ReleaseMountRequest) GetId() string {
@@ -2160,6 +2375,13 @@ func (x *ReleaseMountRequest) GetLease() uint64 {
 	return 0
 }
 
+func (x *ReleaseMountRequest) GetUnmounted() bool {
+	if x != nil {
+		return x.Unmounted
+	}
+	return false
+}
+
 type CheckMountRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Id            string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
@@ -2172,7 +2394,7 @@ type CheckMountRequest struct {
 
 func (x *CheckMountRequest) Reset() {
 	*x = CheckMountRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[30]
+	mi := &file_everpage_v1_admin_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2184,7 +2406,7 @@ func (x *CheckMountRequest) String() string {
 func (*CheckMountRequest) ProtoMessage() {}
 
 func (x *CheckMountRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[30]
+	mi := &file_everpage_v1_admin_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2197,7 +2419,7 @@ func (x *CheckMountRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckMountRequest.ProtoReflect.Descriptor instead.
 func (*CheckMountRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{30}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *CheckMountRequest) GetId() string {
@@ -2235,13 +2457,14 @@ type MountResponse struct {
 	Superseded    bool                   `protobuf:"varint,3,opt,name=superseded,proto3" json:"superseded,omitempty"`                   // from ReportMount: a successor has all of its WAL, so it has no lease
 	NextLsn       uint64                 `protobuf:"varint,4,opt,name=next_lsn,json=nextLsn,proto3" json:"next_lsn,omitempty"`          // from CheckMount: that of the request, which earlier releases ignore
 	KeepsLimit    bool                   `protobuf:"varint,5,opt,name=keeps_limit,json=keepsLimit,proto3" json:"keeps_limit,omitempty"` // from ReportMount: that of the request, which earlier releases ignore
+	Held          bool                   `protobuf:"varint,6,opt,name=held,proto3" json:"held,omitempty"`                               // from ReportMount: the lease has not moved to lsn, but pins that as well
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *MountResponse) Reset() {
 	*x = MountResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[31]
+	mi := &file_everpage_v1_admin_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2253,7 +2476,7 @@ func (x *MountResponse) String() string {
 func (*MountResponse) ProtoMessage() {}
 
 func (x *MountResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[31]
+	mi := &file_everpage_v1_admin_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2266,7 +2489,7 @@ func (x *MountResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MountResponse.ProtoReflect.Descriptor instead.
 func (*MountResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{31}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *MountResponse) GetNoStore() bool {
@@ -2304,6 +2527,13 @@ func (x *MountResponse) GetKeepsLimit() bool {
 	return false
 }
 
+func (x *MountResponse) GetHeld() bool {
+	if x != nil {
+		return x.Held
+	}
+	return false
+}
+
 type PutFreeSpaceRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Mount         string                 `protobuf:"bytes,1,opt,name=mount,proto3" json:"mount,omitempty"` // the ID of a primary's mount
@@ -2317,7 +2547,7 @@ type PutFreeSpaceRequest struct {
 
 func (x *PutFreeSpaceRequest) Reset() {
 	*x = PutFreeSpaceRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[32]
+	mi := &file_everpage_v1_admin_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2329,7 +2559,7 @@ func (x *PutFreeSpaceRequest) String() string {
 func (*PutFreeSpaceRequest) ProtoMessage() {}
 
 func (x *PutFreeSpaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[32]
+	mi := &file_everpage_v1_admin_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2342,7 +2572,7 @@ func (x *PutFreeSpaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutFreeSpaceRequest.ProtoReflect.Descriptor instead.
 func (*PutFreeSpaceRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{32}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *PutFreeSpaceRequest) GetMount() string {
@@ -2388,7 +2618,7 @@ type PutFreeSpaceResponse struct {
 
 func (x *PutFreeSpaceResponse) Reset() {
 	*x = PutFreeSpaceResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[33]
+	mi := &file_everpage_v1_admin_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2400,7 +2630,7 @@ func (x *PutFreeSpaceResponse) String() string {
 func (*PutFreeSpaceResponse) ProtoMessage() {}
 
 func (x *PutFreeSpaceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[33]
+	mi := &file_everpage_v1_admin_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2413,7 +2643,7 @@ func (x *PutFreeSpaceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PutFreeSpaceResponse.ProtoReflect.Descriptor instead.
 func (*PutFreeSpaceResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{33}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{36}
 }
 
 type GetFreeSpaceRequest struct {
@@ -2426,7 +2656,7 @@ type GetFreeSpaceRequest struct {
 
 func (x *GetFreeSpaceRequest) Reset() {
 	*x = GetFreeSpaceRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[34]
+	mi := &file_everpage_v1_admin_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2438,7 +2668,7 @@ func (x *GetFreeSpaceRequest) String() string {
 func (*GetFreeSpaceRequest) ProtoMessage() {}
 
 func (x *GetFreeSpaceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[34]
+	mi := &file_everpage_v1_admin_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2451,7 +2681,7 @@ func (x *GetFreeSpaceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetFreeSpaceRequest.ProtoReflect.Descriptor instead.
 func (*GetFreeSpaceRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{34}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *GetFreeSpaceRequest) GetSystemId() uint64 {
@@ -2478,7 +2708,7 @@ type GetFreeSpaceResponse struct {
 
 func (x *GetFreeSpaceResponse) Reset() {
 	*x = GetFreeSpaceResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[35]
+	mi := &file_everpage_v1_admin_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2490,7 +2720,7 @@ func (x *GetFreeSpaceResponse) String() string {
 func (*GetFreeSpaceResponse) ProtoMessage() {}
 
 func (x *GetFreeSpaceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[35]
+	mi := &file_everpage_v1_admin_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2503,7 +2733,7 @@ func (x *GetFreeSpaceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetFreeSpaceResponse.ProtoReflect.Descriptor instead.
 func (*GetFreeSpaceResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{35}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *GetFreeSpaceResponse) GetMaps() []byte {
@@ -2556,7 +2786,7 @@ type NodeStatus struct {
 
 func (x *NodeStatus) Reset() {
 	*x = NodeStatus{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[36]
+	mi := &file_everpage_v1_admin_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2568,7 +2798,7 @@ func (x *NodeStatus) String() string {
 func (*NodeStatus) ProtoMessage() {}
 
 func (x *NodeStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[36]
+	mi := &file_everpage_v1_admin_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2581,7 +2811,7 @@ func (x *NodeStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeStatus.ProtoReflect.Descriptor instead.
 func (*NodeStatus) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{36}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *NodeStatus) GetName() string {
@@ -2813,7 +3043,7 @@ type FollowStatus struct {
 
 func (x *FollowStatus) Reset() {
 	*x = FollowStatus{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[37]
+	mi := &file_everpage_v1_admin_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2825,7 +3055,7 @@ func (x *FollowStatus) String() string {
 func (*FollowStatus) ProtoMessage() {}
 
 func (x *FollowStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[37]
+	mi := &file_everpage_v1_admin_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2838,7 +3068,7 @@ func (x *FollowStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FollowStatus.ProtoReflect.Descriptor instead.
 func (*FollowStatus) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{37}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *FollowStatus) GetState() string {
@@ -3029,7 +3259,7 @@ type StandbyStatus struct {
 
 func (x *StandbyStatus) Reset() {
 	*x = StandbyStatus{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[38]
+	mi := &file_everpage_v1_admin_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3041,7 +3271,7 @@ func (x *StandbyStatus) String() string {
 func (*StandbyStatus) ProtoMessage() {}
 
 func (x *StandbyStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[38]
+	mi := &file_everpage_v1_admin_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3054,7 +3284,7 @@ func (x *StandbyStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StandbyStatus.ProtoReflect.Descriptor instead.
 func (*StandbyStatus) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{38}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *StandbyStatus) GetWalSource() string {
@@ -3101,7 +3331,7 @@ type RepairRequest struct {
 
 func (x *RepairRequest) Reset() {
 	*x = RepairRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[39]
+	mi := &file_everpage_v1_admin_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3113,7 +3343,7 @@ func (x *RepairRequest) String() string {
 func (*RepairRequest) ProtoMessage() {}
 
 func (x *RepairRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[39]
+	mi := &file_everpage_v1_admin_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3126,7 +3356,7 @@ func (x *RepairRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RepairRequest.ProtoReflect.Descriptor instead.
 func (*RepairRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{39}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *RepairRequest) GetDryRun() bool {
@@ -3148,7 +3378,7 @@ type RepairResponse struct {
 
 func (x *RepairResponse) Reset() {
 	*x = RepairResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[40]
+	mi := &file_everpage_v1_admin_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3160,7 +3390,7 @@ func (x *RepairResponse) String() string {
 func (*RepairResponse) ProtoMessage() {}
 
 func (x *RepairResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[40]
+	mi := &file_everpage_v1_admin_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3173,7 +3403,7 @@ func (x *RepairResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RepairResponse.ProtoReflect.Descriptor instead.
 func (*RepairResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{40}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *RepairResponse) GetFromLsn() uint64 {
@@ -3218,7 +3448,7 @@ type DamagedRelation struct {
 
 func (x *DamagedRelation) Reset() {
 	*x = DamagedRelation{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[41]
+	mi := &file_everpage_v1_admin_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3230,7 +3460,7 @@ func (x *DamagedRelation) String() string {
 func (*DamagedRelation) ProtoMessage() {}
 
 func (x *DamagedRelation) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[41]
+	mi := &file_everpage_v1_admin_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3243,7 +3473,7 @@ func (x *DamagedRelation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DamagedRelation.ProtoReflect.Descriptor instead.
 func (*DamagedRelation) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{41}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *DamagedRelation) GetPath() string {
@@ -3289,7 +3519,7 @@ type InfoRequest struct {
 
 func (x *InfoRequest) Reset() {
 	*x = InfoRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[42]
+	mi := &file_everpage_v1_admin_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3301,7 +3531,7 @@ func (x *InfoRequest) String() string {
 func (*InfoRequest) ProtoMessage() {}
 
 func (x *InfoRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[42]
+	mi := &file_everpage_v1_admin_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3314,7 +3544,7 @@ func (x *InfoRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InfoRequest.ProtoReflect.Descriptor instead.
 func (*InfoRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{42}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{45}
 }
 
 type InfoResponse struct {
@@ -3330,7 +3560,7 @@ type InfoResponse struct {
 
 func (x *InfoResponse) Reset() {
 	*x = InfoResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[43]
+	mi := &file_everpage_v1_admin_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3342,7 +3572,7 @@ func (x *InfoResponse) String() string {
 func (*InfoResponse) ProtoMessage() {}
 
 func (x *InfoResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[43]
+	mi := &file_everpage_v1_admin_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3355,7 +3585,7 @@ func (x *InfoResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InfoResponse.ProtoReflect.Descriptor instead.
 func (*InfoResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{43}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *InfoResponse) GetCluster() string {
@@ -3410,7 +3640,7 @@ type Proof struct {
 
 func (x *Proof) Reset() {
 	*x = Proof{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[44]
+	mi := &file_everpage_v1_admin_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3422,7 +3652,7 @@ func (x *Proof) String() string {
 func (*Proof) ProtoMessage() {}
 
 func (x *Proof) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[44]
+	mi := &file_everpage_v1_admin_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3435,7 +3665,7 @@ func (x *Proof) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Proof.ProtoReflect.Descriptor instead.
 func (*Proof) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{44}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *Proof) GetBeganUs() int64 {
@@ -3503,7 +3733,7 @@ type ReportProofRequest struct {
 
 func (x *ReportProofRequest) Reset() {
 	*x = ReportProofRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[45]
+	mi := &file_everpage_v1_admin_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3515,7 +3745,7 @@ func (x *ReportProofRequest) String() string {
 func (*ReportProofRequest) ProtoMessage() {}
 
 func (x *ReportProofRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[45]
+	mi := &file_everpage_v1_admin_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3528,7 +3758,7 @@ func (x *ReportProofRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportProofRequest.ProtoReflect.Descriptor instead.
 func (*ReportProofRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{45}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *ReportProofRequest) GetProof() *Proof {
@@ -3546,7 +3776,7 @@ type ReportProofResponse struct {
 
 func (x *ReportProofResponse) Reset() {
 	*x = ReportProofResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[46]
+	mi := &file_everpage_v1_admin_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3558,7 +3788,7 @@ func (x *ReportProofResponse) String() string {
 func (*ReportProofResponse) ProtoMessage() {}
 
 func (x *ReportProofResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[46]
+	mi := &file_everpage_v1_admin_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3571,7 +3801,7 @@ func (x *ReportProofResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportProofResponse.ProtoReflect.Descriptor instead.
 func (*ReportProofResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{46}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{49}
 }
 
 type BranchInfo struct {
@@ -3615,7 +3845,7 @@ type BranchInfo struct {
 
 func (x *BranchInfo) Reset() {
 	*x = BranchInfo{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[47]
+	mi := &file_everpage_v1_admin_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3627,7 +3857,7 @@ func (x *BranchInfo) String() string {
 func (*BranchInfo) ProtoMessage() {}
 
 func (x *BranchInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[47]
+	mi := &file_everpage_v1_admin_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3640,7 +3870,7 @@ func (x *BranchInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BranchInfo.ProtoReflect.Descriptor instead.
 func (*BranchInfo) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{47}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *BranchInfo) GetNumber() uint32 {
@@ -3885,7 +4115,7 @@ type RestorePoint struct {
 
 func (x *RestorePoint) Reset() {
 	*x = RestorePoint{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[48]
+	mi := &file_everpage_v1_admin_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3897,7 +4127,7 @@ func (x *RestorePoint) String() string {
 func (*RestorePoint) ProtoMessage() {}
 
 func (x *RestorePoint) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[48]
+	mi := &file_everpage_v1_admin_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3910,7 +4140,7 @@ func (x *RestorePoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RestorePoint.ProtoReflect.Descriptor instead.
 func (*RestorePoint) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{48}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *RestorePoint) GetName() []byte {
@@ -3945,7 +4175,7 @@ type LostCommit struct {
 
 func (x *LostCommit) Reset() {
 	*x = LostCommit{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[49]
+	mi := &file_everpage_v1_admin_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3957,7 +4187,7 @@ func (x *LostCommit) String() string {
 func (*LostCommit) ProtoMessage() {}
 
 func (x *LostCommit) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[49]
+	mi := &file_everpage_v1_admin_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3970,7 +4200,7 @@ func (x *LostCommit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LostCommit.ProtoReflect.Descriptor instead.
 func (*LostCommit) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{49}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *LostCommit) GetXid() uint32 {
@@ -4002,7 +4232,7 @@ type CheckRequest struct {
 
 func (x *CheckRequest) Reset() {
 	*x = CheckRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[50]
+	mi := &file_everpage_v1_admin_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4014,7 +4244,7 @@ func (x *CheckRequest) String() string {
 func (*CheckRequest) ProtoMessage() {}
 
 func (x *CheckRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[50]
+	mi := &file_everpage_v1_admin_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4027,7 +4257,7 @@ func (x *CheckRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckRequest.ProtoReflect.Descriptor instead.
 func (*CheckRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{50}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{53}
 }
 
 type CheckResponse struct {
@@ -4042,7 +4272,7 @@ type CheckResponse struct {
 
 func (x *CheckResponse) Reset() {
 	*x = CheckResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[51]
+	mi := &file_everpage_v1_admin_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4054,7 +4284,7 @@ func (x *CheckResponse) String() string {
 func (*CheckResponse) ProtoMessage() {}
 
 func (x *CheckResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[51]
+	mi := &file_everpage_v1_admin_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4067,7 +4297,7 @@ func (x *CheckResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckResponse.ProtoReflect.Descriptor instead.
 func (*CheckResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{51}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *CheckResponse) GetViolation() string {
@@ -4114,7 +4344,7 @@ type ReserveTimelineRequest struct {
 
 func (x *ReserveTimelineRequest) Reset() {
 	*x = ReserveTimelineRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[52]
+	mi := &file_everpage_v1_admin_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4126,7 +4356,7 @@ func (x *ReserveTimelineRequest) String() string {
 func (*ReserveTimelineRequest) ProtoMessage() {}
 
 func (x *ReserveTimelineRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[52]
+	mi := &file_everpage_v1_admin_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4139,7 +4369,7 @@ func (x *ReserveTimelineRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReserveTimelineRequest.ProtoReflect.Descriptor instead.
 func (*ReserveTimelineRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{52}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *ReserveTimelineRequest) GetBranch() uint32 {
@@ -4196,7 +4426,7 @@ type ReserveTimelineResponse struct {
 
 func (x *ReserveTimelineResponse) Reset() {
 	*x = ReserveTimelineResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[53]
+	mi := &file_everpage_v1_admin_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4208,7 +4438,7 @@ func (x *ReserveTimelineResponse) String() string {
 func (*ReserveTimelineResponse) ProtoMessage() {}
 
 func (x *ReserveTimelineResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[53]
+	mi := &file_everpage_v1_admin_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4221,7 +4451,7 @@ func (x *ReserveTimelineResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReserveTimelineResponse.ProtoReflect.Descriptor instead.
 func (*ReserveTimelineResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{53}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *ReserveTimelineResponse) GetTimeline() uint32 {
@@ -4262,7 +4492,7 @@ type ReadTailRequest struct {
 
 func (x *ReadTailRequest) Reset() {
 	*x = ReadTailRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[54]
+	mi := &file_everpage_v1_admin_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4274,7 +4504,7 @@ func (x *ReadTailRequest) String() string {
 func (*ReadTailRequest) ProtoMessage() {}
 
 func (x *ReadTailRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[54]
+	mi := &file_everpage_v1_admin_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4287,7 +4517,7 @@ func (x *ReadTailRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadTailRequest.ProtoReflect.Descriptor instead.
 func (*ReadTailRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{54}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *ReadTailRequest) GetBranch() uint32 {
@@ -4316,7 +4546,7 @@ type ReadTailResponse struct {
 
 func (x *ReadTailResponse) Reset() {
 	*x = ReadTailResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[55]
+	mi := &file_everpage_v1_admin_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4328,7 +4558,7 @@ func (x *ReadTailResponse) String() string {
 func (*ReadTailResponse) ProtoMessage() {}
 
 func (x *ReadTailResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[55]
+	mi := &file_everpage_v1_admin_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4341,7 +4571,7 @@ func (x *ReadTailResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadTailResponse.ProtoReflect.Descriptor instead.
 func (*ReadTailResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{55}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *ReadTailResponse) GetLastLsn() uint64 {
@@ -4376,7 +4606,7 @@ type ReadWALFileRequest struct {
 
 func (x *ReadWALFileRequest) Reset() {
 	*x = ReadWALFileRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[56]
+	mi := &file_everpage_v1_admin_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4388,7 +4618,7 @@ func (x *ReadWALFileRequest) String() string {
 func (*ReadWALFileRequest) ProtoMessage() {}
 
 func (x *ReadWALFileRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[56]
+	mi := &file_everpage_v1_admin_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4401,7 +4631,7 @@ func (x *ReadWALFileRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadWALFileRequest.ProtoReflect.Descriptor instead.
 func (*ReadWALFileRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{56}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *ReadWALFileRequest) GetBranch() uint32 {
@@ -4437,7 +4667,7 @@ type ReadWALFileResponse struct {
 
 func (x *ReadWALFileResponse) Reset() {
 	*x = ReadWALFileResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[57]
+	mi := &file_everpage_v1_admin_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4449,7 +4679,7 @@ func (x *ReadWALFileResponse) String() string {
 func (*ReadWALFileResponse) ProtoMessage() {}
 
 func (x *ReadWALFileResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[57]
+	mi := &file_everpage_v1_admin_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4462,7 +4692,7 @@ func (x *ReadWALFileResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadWALFileResponse.ProtoReflect.Descriptor instead.
 func (*ReadWALFileResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{57}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *ReadWALFileResponse) GetEndLsn() uint64 {
@@ -4504,7 +4734,7 @@ type SetNodeRequest struct {
 
 func (x *SetNodeRequest) Reset() {
 	*x = SetNodeRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[58]
+	mi := &file_everpage_v1_admin_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4516,7 +4746,7 @@ func (x *SetNodeRequest) String() string {
 func (*SetNodeRequest) ProtoMessage() {}
 
 func (x *SetNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[58]
+	mi := &file_everpage_v1_admin_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4529,7 +4759,7 @@ func (x *SetNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetNodeRequest.ProtoReflect.Descriptor instead.
 func (*SetNodeRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{58}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *SetNodeRequest) GetName() string {
@@ -4561,7 +4791,7 @@ type SetNodeResponse struct {
 
 func (x *SetNodeResponse) Reset() {
 	*x = SetNodeResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[59]
+	mi := &file_everpage_v1_admin_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4573,7 +4803,7 @@ func (x *SetNodeResponse) String() string {
 func (*SetNodeResponse) ProtoMessage() {}
 
 func (x *SetNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[59]
+	mi := &file_everpage_v1_admin_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4586,7 +4816,7 @@ func (x *SetNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetNodeResponse.ProtoReflect.Descriptor instead.
 func (*SetNodeResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{59}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{62}
 }
 
 type ListShardsRequest struct {
@@ -4597,7 +4827,7 @@ type ListShardsRequest struct {
 
 func (x *ListShardsRequest) Reset() {
 	*x = ListShardsRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[60]
+	mi := &file_everpage_v1_admin_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4609,7 +4839,7 @@ func (x *ListShardsRequest) String() string {
 func (*ListShardsRequest) ProtoMessage() {}
 
 func (x *ListShardsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[60]
+	mi := &file_everpage_v1_admin_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4622,7 +4852,7 @@ func (x *ListShardsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListShardsRequest.ProtoReflect.Descriptor instead.
 func (*ListShardsRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{60}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{63}
 }
 
 type ListShardsResponse struct {
@@ -4635,7 +4865,7 @@ type ListShardsResponse struct {
 
 func (x *ListShardsResponse) Reset() {
 	*x = ListShardsResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[61]
+	mi := &file_everpage_v1_admin_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4647,7 +4877,7 @@ func (x *ListShardsResponse) String() string {
 func (*ListShardsResponse) ProtoMessage() {}
 
 func (x *ListShardsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[61]
+	mi := &file_everpage_v1_admin_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4660,7 +4890,7 @@ func (x *ListShardsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListShardsResponse.ProtoReflect.Descriptor instead.
 func (*ListShardsResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{61}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *ListShardsResponse) GetEpoch() uint64 {
@@ -4688,7 +4918,7 @@ type ShardInfo struct {
 
 func (x *ShardInfo) Reset() {
 	*x = ShardInfo{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[62]
+	mi := &file_everpage_v1_admin_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4700,7 +4930,7 @@ func (x *ShardInfo) String() string {
 func (*ShardInfo) ProtoMessage() {}
 
 func (x *ShardInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[62]
+	mi := &file_everpage_v1_admin_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4713,7 +4943,7 @@ func (x *ShardInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardInfo.ProtoReflect.Descriptor instead.
 func (*ShardInfo) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{62}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *ShardInfo) GetShard() uint32 {
@@ -4748,7 +4978,7 @@ type ShardReplica struct {
 
 func (x *ShardReplica) Reset() {
 	*x = ShardReplica{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[63]
+	mi := &file_everpage_v1_admin_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4760,7 +4990,7 @@ func (x *ShardReplica) String() string {
 func (*ShardReplica) ProtoMessage() {}
 
 func (x *ShardReplica) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[63]
+	mi := &file_everpage_v1_admin_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4773,7 +5003,7 @@ func (x *ShardReplica) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardReplica.ProtoReflect.Descriptor instead.
 func (*ShardReplica) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{63}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *ShardReplica) GetNode() string {
@@ -4808,7 +5038,7 @@ type MoveShardRequest struct {
 
 func (x *MoveShardRequest) Reset() {
 	*x = MoveShardRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[64]
+	mi := &file_everpage_v1_admin_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4820,7 +5050,7 @@ func (x *MoveShardRequest) String() string {
 func (*MoveShardRequest) ProtoMessage() {}
 
 func (x *MoveShardRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[64]
+	mi := &file_everpage_v1_admin_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4833,7 +5063,7 @@ func (x *MoveShardRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveShardRequest.ProtoReflect.Descriptor instead.
 func (*MoveShardRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{64}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *MoveShardRequest) GetShard() uint32 {
@@ -4865,7 +5095,7 @@ type MoveShardResponse struct {
 
 func (x *MoveShardResponse) Reset() {
 	*x = MoveShardResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[65]
+	mi := &file_everpage_v1_admin_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4877,7 +5107,7 @@ func (x *MoveShardResponse) String() string {
 func (*MoveShardResponse) ProtoMessage() {}
 
 func (x *MoveShardResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[65]
+	mi := &file_everpage_v1_admin_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4890,7 +5120,7 @@ func (x *MoveShardResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveShardResponse.ProtoReflect.Descriptor instead.
 func (*MoveShardResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{65}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{68}
 }
 
 type SetClusterRequest struct {
@@ -4903,7 +5133,7 @@ type SetClusterRequest struct {
 
 func (x *SetClusterRequest) Reset() {
 	*x = SetClusterRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[66]
+	mi := &file_everpage_v1_admin_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4915,7 +5145,7 @@ func (x *SetClusterRequest) String() string {
 func (*SetClusterRequest) ProtoMessage() {}
 
 func (x *SetClusterRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[66]
+	mi := &file_everpage_v1_admin_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4928,7 +5158,7 @@ func (x *SetClusterRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetClusterRequest.ProtoReflect.Descriptor instead.
 func (*SetClusterRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{66}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *SetClusterRequest) GetKey() string {
@@ -4953,7 +5183,7 @@ type SetClusterResponse struct {
 
 func (x *SetClusterResponse) Reset() {
 	*x = SetClusterResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[67]
+	mi := &file_everpage_v1_admin_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4965,7 +5195,7 @@ func (x *SetClusterResponse) String() string {
 func (*SetClusterResponse) ProtoMessage() {}
 
 func (x *SetClusterResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[67]
+	mi := &file_everpage_v1_admin_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4978,7 +5208,7 @@ func (x *SetClusterResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetClusterResponse.ProtoReflect.Descriptor instead.
 func (*SetClusterResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{67}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{70}
 }
 
 type ListChunksRequest struct {
@@ -4997,7 +5227,7 @@ type ListChunksRequest struct {
 
 func (x *ListChunksRequest) Reset() {
 	*x = ListChunksRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[68]
+	mi := &file_everpage_v1_admin_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5009,7 +5239,7 @@ func (x *ListChunksRequest) String() string {
 func (*ListChunksRequest) ProtoMessage() {}
 
 func (x *ListChunksRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[68]
+	mi := &file_everpage_v1_admin_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5022,7 +5252,7 @@ func (x *ListChunksRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListChunksRequest.ProtoReflect.Descriptor instead.
 func (*ListChunksRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{68}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *ListChunksRequest) GetBranch() uint32 {
@@ -5091,7 +5321,7 @@ type ChunkName struct {
 
 func (x *ChunkName) Reset() {
 	*x = ChunkName{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[69]
+	mi := &file_everpage_v1_admin_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5103,7 +5333,7 @@ func (x *ChunkName) String() string {
 func (*ChunkName) ProtoMessage() {}
 
 func (x *ChunkName) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[69]
+	mi := &file_everpage_v1_admin_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5116,7 +5346,7 @@ func (x *ChunkName) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChunkName.ProtoReflect.Descriptor instead.
 func (*ChunkName) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{69}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *ChunkName) GetRel() *RelFork {
@@ -5143,7 +5373,7 @@ type ListChunksResponse struct {
 
 func (x *ListChunksResponse) Reset() {
 	*x = ListChunksResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[70]
+	mi := &file_everpage_v1_admin_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5155,7 +5385,7 @@ func (x *ListChunksResponse) String() string {
 func (*ListChunksResponse) ProtoMessage() {}
 
 func (x *ListChunksResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[70]
+	mi := &file_everpage_v1_admin_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5168,7 +5398,7 @@ func (x *ListChunksResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListChunksResponse.ProtoReflect.Descriptor instead.
 func (*ListChunksResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{70}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *ListChunksResponse) GetChunks() []*ChunkInfo {
@@ -5205,7 +5435,7 @@ type ChunkInfo struct {
 
 func (x *ChunkInfo) Reset() {
 	*x = ChunkInfo{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[71]
+	mi := &file_everpage_v1_admin_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5217,7 +5447,7 @@ func (x *ChunkInfo) String() string {
 func (*ChunkInfo) ProtoMessage() {}
 
 func (x *ChunkInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[71]
+	mi := &file_everpage_v1_admin_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5230,7 +5460,7 @@ func (x *ChunkInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChunkInfo.ProtoReflect.Descriptor instead.
 func (*ChunkInfo) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{71}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *ChunkInfo) GetChunk() *ChunkName {
@@ -5328,7 +5558,7 @@ type MoveChunkRequest struct {
 
 func (x *MoveChunkRequest) Reset() {
 	*x = MoveChunkRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[72]
+	mi := &file_everpage_v1_admin_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5340,7 +5570,7 @@ func (x *MoveChunkRequest) String() string {
 func (*MoveChunkRequest) ProtoMessage() {}
 
 func (x *MoveChunkRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[72]
+	mi := &file_everpage_v1_admin_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5353,7 +5583,7 @@ func (x *MoveChunkRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveChunkRequest.ProtoReflect.Descriptor instead.
 func (*MoveChunkRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{72}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *MoveChunkRequest) GetChunk() *ChunkName {
@@ -5385,7 +5615,7 @@ type MoveChunkResponse struct {
 
 func (x *MoveChunkResponse) Reset() {
 	*x = MoveChunkResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[73]
+	mi := &file_everpage_v1_admin_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5397,7 +5627,7 @@ func (x *MoveChunkResponse) String() string {
 func (*MoveChunkResponse) ProtoMessage() {}
 
 func (x *MoveChunkResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[73]
+	mi := &file_everpage_v1_admin_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5410,7 +5640,7 @@ func (x *MoveChunkResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveChunkResponse.ProtoReflect.Descriptor instead.
 func (*MoveChunkResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{73}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{76}
 }
 
 type MakeTokenRequest struct {
@@ -5423,7 +5653,7 @@ type MakeTokenRequest struct {
 
 func (x *MakeTokenRequest) Reset() {
 	*x = MakeTokenRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[74]
+	mi := &file_everpage_v1_admin_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5435,7 +5665,7 @@ func (x *MakeTokenRequest) String() string {
 func (*MakeTokenRequest) ProtoMessage() {}
 
 func (x *MakeTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[74]
+	mi := &file_everpage_v1_admin_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5448,7 +5678,7 @@ func (x *MakeTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MakeTokenRequest.ProtoReflect.Descriptor instead.
 func (*MakeTokenRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{74}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *MakeTokenRequest) GetSeconds() uint64 {
@@ -5474,7 +5704,7 @@ type MakeTokenResponse struct {
 
 func (x *MakeTokenResponse) Reset() {
 	*x = MakeTokenResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[75]
+	mi := &file_everpage_v1_admin_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5486,7 +5716,7 @@ func (x *MakeTokenResponse) String() string {
 func (*MakeTokenResponse) ProtoMessage() {}
 
 func (x *MakeTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[75]
+	mi := &file_everpage_v1_admin_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5499,7 +5729,7 @@ func (x *MakeTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MakeTokenResponse.ProtoReflect.Descriptor instead.
 func (*MakeTokenResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{75}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *MakeTokenResponse) GetToken() string {
@@ -5524,7 +5754,7 @@ type IssueCertificateRequest struct {
 
 func (x *IssueCertificateRequest) Reset() {
 	*x = IssueCertificateRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[76]
+	mi := &file_everpage_v1_admin_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5536,7 +5766,7 @@ func (x *IssueCertificateRequest) String() string {
 func (*IssueCertificateRequest) ProtoMessage() {}
 
 func (x *IssueCertificateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[76]
+	mi := &file_everpage_v1_admin_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5549,7 +5779,7 @@ func (x *IssueCertificateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IssueCertificateRequest.ProtoReflect.Descriptor instead.
 func (*IssueCertificateRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{76}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *IssueCertificateRequest) GetName() string {
@@ -5604,7 +5834,7 @@ type IssueCertificateResponse struct {
 
 func (x *IssueCertificateResponse) Reset() {
 	*x = IssueCertificateResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[77]
+	mi := &file_everpage_v1_admin_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5616,7 +5846,7 @@ func (x *IssueCertificateResponse) String() string {
 func (*IssueCertificateResponse) ProtoMessage() {}
 
 func (x *IssueCertificateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[77]
+	mi := &file_everpage_v1_admin_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5629,7 +5859,7 @@ func (x *IssueCertificateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IssueCertificateResponse.ProtoReflect.Descriptor instead.
 func (*IssueCertificateResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{77}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *IssueCertificateResponse) GetCertificate() []byte {
@@ -5654,7 +5884,7 @@ type ListCertificatesRequest struct {
 
 func (x *ListCertificatesRequest) Reset() {
 	*x = ListCertificatesRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[78]
+	mi := &file_everpage_v1_admin_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5666,7 +5896,7 @@ func (x *ListCertificatesRequest) String() string {
 func (*ListCertificatesRequest) ProtoMessage() {}
 
 func (x *ListCertificatesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[78]
+	mi := &file_everpage_v1_admin_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5679,7 +5909,7 @@ func (x *ListCertificatesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListCertificatesRequest.ProtoReflect.Descriptor instead.
 func (*ListCertificatesRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{78}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{81}
 }
 
 type ListCertificatesResponse struct {
@@ -5691,7 +5921,7 @@ type ListCertificatesResponse struct {
 
 func (x *ListCertificatesResponse) Reset() {
 	*x = ListCertificatesResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[79]
+	mi := &file_everpage_v1_admin_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5703,7 +5933,7 @@ func (x *ListCertificatesResponse) String() string {
 func (*ListCertificatesResponse) ProtoMessage() {}
 
 func (x *ListCertificatesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[79]
+	mi := &file_everpage_v1_admin_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5716,7 +5946,7 @@ func (x *ListCertificatesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListCertificatesResponse.ProtoReflect.Descriptor instead.
 func (*ListCertificatesResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{79}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *ListCertificatesResponse) GetCertificates() []*Certificate {
@@ -5741,7 +5971,7 @@ type Certificate struct {
 
 func (x *Certificate) Reset() {
 	*x = Certificate{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[80]
+	mi := &file_everpage_v1_admin_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5753,7 +5983,7 @@ func (x *Certificate) String() string {
 func (*Certificate) ProtoMessage() {}
 
 func (x *Certificate) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[80]
+	mi := &file_everpage_v1_admin_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5766,7 +5996,7 @@ func (x *Certificate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Certificate.ProtoReflect.Descriptor instead.
 func (*Certificate) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{80}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *Certificate) GetSerial() string {
@@ -5828,7 +6058,7 @@ type RevokeCertificateRequest struct {
 
 func (x *RevokeCertificateRequest) Reset() {
 	*x = RevokeCertificateRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[81]
+	mi := &file_everpage_v1_admin_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5840,7 +6070,7 @@ func (x *RevokeCertificateRequest) String() string {
 func (*RevokeCertificateRequest) ProtoMessage() {}
 
 func (x *RevokeCertificateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[81]
+	mi := &file_everpage_v1_admin_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5853,7 +6083,7 @@ func (x *RevokeCertificateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeCertificateRequest.ProtoReflect.Descriptor instead.
 func (*RevokeCertificateRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{81}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *RevokeCertificateRequest) GetSerial() string {
@@ -5878,7 +6108,7 @@ type RevokeCertificateResponse struct {
 
 func (x *RevokeCertificateResponse) Reset() {
 	*x = RevokeCertificateResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[82]
+	mi := &file_everpage_v1_admin_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5890,7 +6120,7 @@ func (x *RevokeCertificateResponse) String() string {
 func (*RevokeCertificateResponse) ProtoMessage() {}
 
 func (x *RevokeCertificateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[82]
+	mi := &file_everpage_v1_admin_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5903,7 +6133,7 @@ func (x *RevokeCertificateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RevokeCertificateResponse.ProtoReflect.Descriptor instead.
 func (*RevokeCertificateResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{82}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{85}
 }
 
 type RotateSecretsRequest struct {
@@ -5917,7 +6147,7 @@ type RotateSecretsRequest struct {
 
 func (x *RotateSecretsRequest) Reset() {
 	*x = RotateSecretsRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[83]
+	mi := &file_everpage_v1_admin_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5929,7 +6159,7 @@ func (x *RotateSecretsRequest) String() string {
 func (*RotateSecretsRequest) ProtoMessage() {}
 
 func (x *RotateSecretsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[83]
+	mi := &file_everpage_v1_admin_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5942,7 +6172,7 @@ func (x *RotateSecretsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RotateSecretsRequest.ProtoReflect.Descriptor instead.
 func (*RotateSecretsRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{83}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *RotateSecretsRequest) GetAuthority() bool {
@@ -5975,7 +6205,7 @@ type RotateSecretsResponse struct {
 
 func (x *RotateSecretsResponse) Reset() {
 	*x = RotateSecretsResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[84]
+	mi := &file_everpage_v1_admin_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5987,7 +6217,7 @@ func (x *RotateSecretsResponse) String() string {
 func (*RotateSecretsResponse) ProtoMessage() {}
 
 func (x *RotateSecretsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[84]
+	mi := &file_everpage_v1_admin_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6000,7 +6230,7 @@ func (x *RotateSecretsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RotateSecretsResponse.ProtoReflect.Descriptor instead.
 func (*RotateSecretsResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{84}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *RotateSecretsResponse) GetVersion() uint64 {
@@ -6022,7 +6252,7 @@ type ListNotableRequest struct {
 
 func (x *ListNotableRequest) Reset() {
 	*x = ListNotableRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[85]
+	mi := &file_everpage_v1_admin_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6034,7 +6264,7 @@ func (x *ListNotableRequest) String() string {
 func (*ListNotableRequest) ProtoMessage() {}
 
 func (x *ListNotableRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[85]
+	mi := &file_everpage_v1_admin_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6047,7 +6277,7 @@ func (x *ListNotableRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNotableRequest.ProtoReflect.Descriptor instead.
 func (*ListNotableRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{85}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *ListNotableRequest) GetBranch() uint32 {
@@ -6089,7 +6319,7 @@ type ListNotableResponse struct {
 
 func (x *ListNotableResponse) Reset() {
 	*x = ListNotableResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[86]
+	mi := &file_everpage_v1_admin_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6101,7 +6331,7 @@ func (x *ListNotableResponse) String() string {
 func (*ListNotableResponse) ProtoMessage() {}
 
 func (x *ListNotableResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[86]
+	mi := &file_everpage_v1_admin_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6114,7 +6344,7 @@ func (x *ListNotableResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNotableResponse.ProtoReflect.Descriptor instead.
 func (*ListNotableResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{86}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *ListNotableResponse) GetTransactions() []*NotableTransaction {
@@ -6148,7 +6378,7 @@ type LSNRange struct {
 
 func (x *LSNRange) Reset() {
 	*x = LSNRange{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[87]
+	mi := &file_everpage_v1_admin_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6160,7 +6390,7 @@ func (x *LSNRange) String() string {
 func (*LSNRange) ProtoMessage() {}
 
 func (x *LSNRange) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[87]
+	mi := &file_everpage_v1_admin_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6173,7 +6403,7 @@ func (x *LSNRange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LSNRange.ProtoReflect.Descriptor instead.
 func (*LSNRange) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{87}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *LSNRange) GetAfter() uint64 {
@@ -6209,7 +6439,7 @@ type NotableTransaction struct {
 
 func (x *NotableTransaction) Reset() {
 	*x = NotableTransaction{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[88]
+	mi := &file_everpage_v1_admin_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6221,7 +6451,7 @@ func (x *NotableTransaction) String() string {
 func (*NotableTransaction) ProtoMessage() {}
 
 func (x *NotableTransaction) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[88]
+	mi := &file_everpage_v1_admin_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6234,7 +6464,7 @@ func (x *NotableTransaction) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NotableTransaction.ProtoReflect.Descriptor instead.
 func (*NotableTransaction) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{88}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *NotableTransaction) GetXid() uint32 {
@@ -6328,7 +6558,7 @@ type NotableFile struct {
 
 func (x *NotableFile) Reset() {
 	*x = NotableFile{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[89]
+	mi := &file_everpage_v1_admin_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6340,7 +6570,7 @@ func (x *NotableFile) String() string {
 func (*NotableFile) ProtoMessage() {}
 
 func (x *NotableFile) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[89]
+	mi := &file_everpage_v1_admin_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6353,7 +6583,7 @@ func (x *NotableFile) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NotableFile.ProtoReflect.Descriptor instead.
 func (*NotableFile) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{89}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *NotableFile) GetSpc() uint32 {
@@ -6409,7 +6639,7 @@ type LogicalMessage struct {
 
 func (x *LogicalMessage) Reset() {
 	*x = LogicalMessage{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[90]
+	mi := &file_everpage_v1_admin_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6421,7 +6651,7 @@ func (x *LogicalMessage) String() string {
 func (*LogicalMessage) ProtoMessage() {}
 
 func (x *LogicalMessage) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[90]
+	mi := &file_everpage_v1_admin_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6434,7 +6664,7 @@ func (x *LogicalMessage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LogicalMessage.ProtoReflect.Descriptor instead.
 func (*LogicalMessage) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{90}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *LogicalMessage) GetPrefix() []byte {
@@ -6471,7 +6701,7 @@ type ListWritesRequest struct {
 
 func (x *ListWritesRequest) Reset() {
 	*x = ListWritesRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[91]
+	mi := &file_everpage_v1_admin_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6483,7 +6713,7 @@ func (x *ListWritesRequest) String() string {
 func (*ListWritesRequest) ProtoMessage() {}
 
 func (x *ListWritesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[91]
+	mi := &file_everpage_v1_admin_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6496,7 +6726,7 @@ func (x *ListWritesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListWritesRequest.ProtoReflect.Descriptor instead.
 func (*ListWritesRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{91}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *ListWritesRequest) GetBranch() uint32 {
@@ -6549,7 +6779,7 @@ type ListWritesResponse struct {
 
 func (x *ListWritesResponse) Reset() {
 	*x = ListWritesResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[92]
+	mi := &file_everpage_v1_admin_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6561,7 +6791,7 @@ func (x *ListWritesResponse) String() string {
 func (*ListWritesResponse) ProtoMessage() {}
 
 func (x *ListWritesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[92]
+	mi := &file_everpage_v1_admin_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6574,7 +6804,7 @@ func (x *ListWritesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListWritesResponse.ProtoReflect.Descriptor instead.
 func (*ListWritesResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{92}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *ListWritesResponse) GetAt() uint64 {
@@ -6644,7 +6874,7 @@ type CommitWrites struct {
 
 func (x *CommitWrites) Reset() {
 	*x = CommitWrites{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[93]
+	mi := &file_everpage_v1_admin_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6656,7 +6886,7 @@ func (x *CommitWrites) String() string {
 func (*CommitWrites) ProtoMessage() {}
 
 func (x *CommitWrites) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[93]
+	mi := &file_everpage_v1_admin_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6669,7 +6899,7 @@ func (x *CommitWrites) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CommitWrites.ProtoReflect.Descriptor instead.
 func (*CommitWrites) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{93}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *CommitWrites) GetXid() uint32 {
@@ -6752,7 +6982,7 @@ type WriteBucket struct {
 
 func (x *WriteBucket) Reset() {
 	*x = WriteBucket{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[94]
+	mi := &file_everpage_v1_admin_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6764,7 +6994,7 @@ func (x *WriteBucket) String() string {
 func (*WriteBucket) ProtoMessage() {}
 
 func (x *WriteBucket) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[94]
+	mi := &file_everpage_v1_admin_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6777,7 +7007,7 @@ func (x *WriteBucket) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WriteBucket.ProtoReflect.Descriptor instead.
 func (*WriteBucket) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{94}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *WriteBucket) GetSpc() uint32 {
@@ -6853,7 +7083,7 @@ type IssueEndpointCertificateRequest struct {
 
 func (x *IssueEndpointCertificateRequest) Reset() {
 	*x = IssueEndpointCertificateRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[95]
+	mi := &file_everpage_v1_admin_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6865,7 +7095,7 @@ func (x *IssueEndpointCertificateRequest) String() string {
 func (*IssueEndpointCertificateRequest) ProtoMessage() {}
 
 func (x *IssueEndpointCertificateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[95]
+	mi := &file_everpage_v1_admin_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6878,7 +7108,7 @@ func (x *IssueEndpointCertificateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IssueEndpointCertificateRequest.ProtoReflect.Descriptor instead.
 func (*IssueEndpointCertificateRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{95}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *IssueEndpointCertificateRequest) GetRequest() []byte {
@@ -6903,7 +7133,7 @@ type ListAuthoritiesRequest struct {
 
 func (x *ListAuthoritiesRequest) Reset() {
 	*x = ListAuthoritiesRequest{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[96]
+	mi := &file_everpage_v1_admin_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6915,7 +7145,7 @@ func (x *ListAuthoritiesRequest) String() string {
 func (*ListAuthoritiesRequest) ProtoMessage() {}
 
 func (x *ListAuthoritiesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[96]
+	mi := &file_everpage_v1_admin_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6928,7 +7158,7 @@ func (x *ListAuthoritiesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAuthoritiesRequest.ProtoReflect.Descriptor instead.
 func (*ListAuthoritiesRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{96}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{99}
 }
 
 type ListAuthoritiesResponse struct {
@@ -6940,7 +7170,7 @@ type ListAuthoritiesResponse struct {
 
 func (x *ListAuthoritiesResponse) Reset() {
 	*x = ListAuthoritiesResponse{}
-	mi := &file_everpage_v1_admin_proto_msgTypes[97]
+	mi := &file_everpage_v1_admin_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6952,7 +7182,7 @@ func (x *ListAuthoritiesResponse) String() string {
 func (*ListAuthoritiesResponse) ProtoMessage() {}
 
 func (x *ListAuthoritiesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_admin_proto_msgTypes[97]
+	mi := &file_everpage_v1_admin_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6965,7 +7195,7 @@ func (x *ListAuthoritiesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListAuthoritiesResponse.ProtoReflect.Descriptor instead.
 func (*ListAuthoritiesResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{97}
+	return file_everpage_v1_admin_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *ListAuthoritiesResponse) GetAuthorities() [][]byte {
@@ -7040,13 +7270,14 @@ const file_everpage_v1_admin_proto_rawDesc = "" +
 	"has_target\x18\x03 \x01(\bR\thasTarget\x12\x14\n" +
 	"\x05mount\x18\x04 \x01(\bR\x05mount\x12\x1f\n" +
 	"\vkeeps_limit\x18\x05 \x01(\bR\n" +
-	"keepsLimit\"\xb3\x01\n" +
+	"keepsLimit\"\xc9\x01\n" +
 	"\x10TakeOverResponse\x12\x16\n" +
 	"\x06branch\x18\x01 \x01(\rR\x06branch\x12\x17\n" +
 	"\aend_lsn\x18\x02 \x01(\x04R\x06endLsn\x12'\n" +
 	"\x0fprimary_answers\x18\x03 \x01(\bR\x0eprimaryAnswers\x12\x1d\n" +
 	"\asetting\x18\x04 \x01(\tH\x00R\asetting\x88\x01\x01\x12\x1a\n" +
-	"\bwarnings\x18\x05 \x03(\tR\bwarningsB\n" +
+	"\bwarnings\x18\x05 \x03(\tR\bwarnings\x12\x14\n" +
+	"\x05clean\x18\x06 \x01(\bR\x05cleanB\n" +
 	"\n" +
 	"\b_setting\"(\n" +
 	"\x16ConfirmTakeOverRequest\x12\x0e\n" +
@@ -7157,7 +7388,7 @@ const file_everpage_v1_admin_proto_rawDesc = "" +
 	"\x10unstored_seconds\x18\x05 \x01(\x01R\x0funstoredSeconds\x12\x1e\n" +
 	"\n" +
 	"superseded\x18\x06 \x01(\bR\n" +
-	"superseded\"\xcc\x01\n" +
+	"superseded\"\x8a\x02\n" +
 	"\x12ReportMountRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x16\n" +
 	"\x06holder\x18\x02 \x01(\tR\x06holder\x12\x16\n" +
@@ -7165,15 +7396,34 @@ const file_everpage_v1_admin_proto_rawDesc = "" +
 	"\x03lsn\x18\x04 \x01(\x04R\x03lsn\x12\x18\n" +
 	"\ahistory\x18\x05 \x01(\bR\ahistory\x12\x18\n" +
 	"\aseconds\x18\x06 \x01(\rR\aseconds\x120\n" +
-	"\x06report\x18\a \x01(\v2\x18.everpage.v1.MountReportR\x06report\";\n" +
+	"\x06report\x18\a \x01(\v2\x18.everpage.v1.MountReportR\x06report\x12<\n" +
+	"\n" +
+	"checkpoint\x18\b \x01(\v2\x1c.everpage.v1.MountCheckpointR\n" +
+	"checkpoint\"I\n" +
+	"\x0fMountCheckpoint\x12\x10\n" +
+	"\x03lsn\x18\x01 \x01(\x04R\x03lsn\x12\x12\n" +
+	"\x04time\x18\x02 \x01(\x03R\x04time\x12\x10\n" +
+	"\x03own\x18\x03 \x01(\bR\x03own\"\xd2\x01\n" +
+	"\x11WatchMountRequest\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1b\n" +
+	"\tsystem_id\x18\x02 \x01(\x04R\bsystemId\x12\x1a\n" +
+	"\btimeline\x18\x03 \x01(\rR\btimeline\x12\x1f\n" +
+	"\vkeeps_limit\x18\x04 \x01(\bR\n" +
+	"keepsLimit\x12!\n" +
+	"\fshutdown_lsn\x18\x05 \x01(\x04R\vshutdownLsn\x120\n" +
+	"\x05known\x18\x06 \x01(\v2\x1a.everpage.v1.MountStandingR\x05known\"H\n" +
+	"\rMountStanding\x12\x1b\n" +
+	"\ttake_over\x18\x01 \x01(\tR\btakeOver\x12\x1a\n" +
+	"\breplaced\x18\x02 \x01(\bR\breplaced\"Y\n" +
 	"\x13ReleaseMountRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x14\n" +
-	"\x05lease\x18\x02 \x01(\x04R\x05lease\"d\n" +
+	"\x05lease\x18\x02 \x01(\x04R\x05lease\x12\x1c\n" +
+	"\tunmounted\x18\x03 \x01(\bR\tunmounted\"d\n" +
 	"\x11CheckMountRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x10\n" +
 	"\x03lsn\x18\x02 \x01(\x04R\x03lsn\x12\x12\n" +
 	"\x04wait\x18\x03 \x01(\bR\x04wait\x12\x19\n" +
-	"\bnext_lsn\x18\x04 \x01(\x04R\anextLsn\"\xa2\x01\n" +
+	"\bnext_lsn\x18\x04 \x01(\x04R\anextLsn\"\xb6\x01\n" +
 	"\rMountResponse\x12\x19\n" +
 	"\bno_store\x18\x01 \x01(\bR\anoStore\x12\x1a\n" +
 	"\bunstored\x18\x02 \x01(\tR\bunstored\x12\x1e\n" +
@@ -7182,7 +7432,8 @@ const file_everpage_v1_admin_proto_rawDesc = "" +
 	"superseded\x12\x19\n" +
 	"\bnext_lsn\x18\x04 \x01(\x04R\anextLsn\x12\x1f\n" +
 	"\vkeeps_limit\x18\x05 \x01(\bR\n" +
-	"keepsLimit\"\x8c\x01\n" +
+	"keepsLimit\x12\x12\n" +
+	"\x04held\x18\x06 \x01(\bR\x04held\"\x8c\x01\n" +
 	"\x13PutFreeSpaceRequest\x12\x14\n" +
 	"\x05mount\x18\x01 \x01(\tR\x05mount\x12\x1b\n" +
 	"\tsystem_id\x18\x02 \x01(\x04R\bsystemId\x12\x1a\n" +
@@ -7572,7 +7823,7 @@ const file_everpage_v1_admin_proto_rawDesc = "" +
 	"\x05hosts\x18\x02 \x03(\tR\x05hosts\"\x18\n" +
 	"\x16ListAuthoritiesRequest\";\n" +
 	"\x17ListAuthoritiesResponse\x12 \n" +
-	"\vauthorities\x18\x01 \x03(\fR\vauthorities2\x93\x19\n" +
+	"\vauthorities\x18\x01 \x03(\fR\vauthorities2\xdd\x19\n" +
 	"\fAdminService\x12A\n" +
 	"\x06Attach\x12\x1a.everpage.v1.AttachRequest\x1a\x1b.everpage.v1.AttachResponse\x12A\n" +
 	"\x06Detach\x12\x1a.everpage.v1.DetachRequest\x1a\x1b.everpage.v1.DetachResponse\x12M\n" +
@@ -7587,7 +7838,9 @@ const file_everpage_v1_admin_proto_rawDesc = "" +
 	"\vReportMount\x12\x1f.everpage.v1.ReportMountRequest\x1a\x1a.everpage.v1.MountResponse\x12L\n" +
 	"\fReleaseMount\x12 .everpage.v1.ReleaseMountRequest\x1a\x1a.everpage.v1.MountResponse\x12H\n" +
 	"\n" +
-	"CheckMount\x12\x1e.everpage.v1.CheckMountRequest\x1a\x1a.everpage.v1.MountResponse\x12U\n" +
+	"CheckMount\x12\x1e.everpage.v1.CheckMountRequest\x1a\x1a.everpage.v1.MountResponse\x12H\n" +
+	"\n" +
+	"WatchMount\x12\x1e.everpage.v1.WatchMountRequest\x1a\x1a.everpage.v1.MountStanding\x12U\n" +
 	"\fPutFreeSpace\x12 .everpage.v1.PutFreeSpaceRequest\x1a!.everpage.v1.PutFreeSpaceResponse(\x01\x12S\n" +
 	"\fGetFreeSpace\x12 .everpage.v1.GetFreeSpaceRequest\x1a!.everpage.v1.GetFreeSpaceResponse\x12I\n" +
 	"\bReadTail\x12\x1c.everpage.v1.ReadTailRequest\x1a\x1d.everpage.v1.ReadTailResponse0\x01\x12R\n" +
@@ -7632,7 +7885,7 @@ func file_everpage_v1_admin_proto_rawDescGZIP() []byte {
 	return file_everpage_v1_admin_proto_rawDescData
 }
 
-var file_everpage_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 100)
+var file_everpage_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 103)
 var file_everpage_v1_admin_proto_goTypes = []any{
 	(*ActivityRequest)(nil),                 // 0: everpage.v1.ActivityRequest
 	(*ActivityResponse)(nil),                // 1: everpage.v1.ActivityResponse
@@ -7663,88 +7916,91 @@ var file_everpage_v1_admin_proto_goTypes = []any{
 	(*MountUsage)(nil),                      // 26: everpage.v1.MountUsage
 	(*MountStatus)(nil),                     // 27: everpage.v1.MountStatus
 	(*ReportMountRequest)(nil),              // 28: everpage.v1.ReportMountRequest
-	(*ReleaseMountRequest)(nil),             // 29: everpage.v1.ReleaseMountRequest
-	(*CheckMountRequest)(nil),               // 30: everpage.v1.CheckMountRequest
-	(*MountResponse)(nil),                   // 31: everpage.v1.MountResponse
-	(*PutFreeSpaceRequest)(nil),             // 32: everpage.v1.PutFreeSpaceRequest
-	(*PutFreeSpaceResponse)(nil),            // 33: everpage.v1.PutFreeSpaceResponse
-	(*GetFreeSpaceRequest)(nil),             // 34: everpage.v1.GetFreeSpaceRequest
-	(*GetFreeSpaceResponse)(nil),            // 35: everpage.v1.GetFreeSpaceResponse
-	(*NodeStatus)(nil),                      // 36: everpage.v1.NodeStatus
-	(*FollowStatus)(nil),                    // 37: everpage.v1.FollowStatus
-	(*StandbyStatus)(nil),                   // 38: everpage.v1.StandbyStatus
-	(*RepairRequest)(nil),                   // 39: everpage.v1.RepairRequest
-	(*RepairResponse)(nil),                  // 40: everpage.v1.RepairResponse
-	(*DamagedRelation)(nil),                 // 41: everpage.v1.DamagedRelation
-	(*InfoRequest)(nil),                     // 42: everpage.v1.InfoRequest
-	(*InfoResponse)(nil),                    // 43: everpage.v1.InfoResponse
-	(*Proof)(nil),                           // 44: everpage.v1.Proof
-	(*ReportProofRequest)(nil),              // 45: everpage.v1.ReportProofRequest
-	(*ReportProofResponse)(nil),             // 46: everpage.v1.ReportProofResponse
-	(*BranchInfo)(nil),                      // 47: everpage.v1.BranchInfo
-	(*RestorePoint)(nil),                    // 48: everpage.v1.RestorePoint
-	(*LostCommit)(nil),                      // 49: everpage.v1.LostCommit
-	(*CheckRequest)(nil),                    // 50: everpage.v1.CheckRequest
-	(*CheckResponse)(nil),                   // 51: everpage.v1.CheckResponse
-	(*ReserveTimelineRequest)(nil),          // 52: everpage.v1.ReserveTimelineRequest
-	(*ReserveTimelineResponse)(nil),         // 53: everpage.v1.ReserveTimelineResponse
-	(*ReadTailRequest)(nil),                 // 54: everpage.v1.ReadTailRequest
-	(*ReadTailResponse)(nil),                // 55: everpage.v1.ReadTailResponse
-	(*ReadWALFileRequest)(nil),              // 56: everpage.v1.ReadWALFileRequest
-	(*ReadWALFileResponse)(nil),             // 57: everpage.v1.ReadWALFileResponse
-	(*SetNodeRequest)(nil),                  // 58: everpage.v1.SetNodeRequest
-	(*SetNodeResponse)(nil),                 // 59: everpage.v1.SetNodeResponse
-	(*ListShardsRequest)(nil),               // 60: everpage.v1.ListShardsRequest
-	(*ListShardsResponse)(nil),              // 61: everpage.v1.ListShardsResponse
-	(*ShardInfo)(nil),                       // 62: everpage.v1.ShardInfo
-	(*ShardReplica)(nil),                    // 63: everpage.v1.ShardReplica
-	(*MoveShardRequest)(nil),                // 64: everpage.v1.MoveShardRequest
-	(*MoveShardResponse)(nil),               // 65: everpage.v1.MoveShardResponse
-	(*SetClusterRequest)(nil),               // 66: everpage.v1.SetClusterRequest
-	(*SetClusterResponse)(nil),              // 67: everpage.v1.SetClusterResponse
-	(*ListChunksRequest)(nil),               // 68: everpage.v1.ListChunksRequest
-	(*ChunkName)(nil),                       // 69: everpage.v1.ChunkName
-	(*ListChunksResponse)(nil),              // 70: everpage.v1.ListChunksResponse
-	(*ChunkInfo)(nil),                       // 71: everpage.v1.ChunkInfo
-	(*MoveChunkRequest)(nil),                // 72: everpage.v1.MoveChunkRequest
-	(*MoveChunkResponse)(nil),               // 73: everpage.v1.MoveChunkResponse
-	(*MakeTokenRequest)(nil),                // 74: everpage.v1.MakeTokenRequest
-	(*MakeTokenResponse)(nil),               // 75: everpage.v1.MakeTokenResponse
-	(*IssueCertificateRequest)(nil),         // 76: everpage.v1.IssueCertificateRequest
-	(*IssueCertificateResponse)(nil),        // 77: everpage.v1.IssueCertificateResponse
-	(*ListCertificatesRequest)(nil),         // 78: everpage.v1.ListCertificatesRequest
-	(*ListCertificatesResponse)(nil),        // 79: everpage.v1.ListCertificatesResponse
-	(*Certificate)(nil),                     // 80: everpage.v1.Certificate
-	(*RevokeCertificateRequest)(nil),        // 81: everpage.v1.RevokeCertificateRequest
-	(*RevokeCertificateResponse)(nil),       // 82: everpage.v1.RevokeCertificateResponse
-	(*RotateSecretsRequest)(nil),            // 83: everpage.v1.RotateSecretsRequest
-	(*RotateSecretsResponse)(nil),           // 84: everpage.v1.RotateSecretsResponse
-	(*ListNotableRequest)(nil),              // 85: everpage.v1.ListNotableRequest
-	(*ListNotableResponse)(nil),             // 86: everpage.v1.ListNotableResponse
-	(*LSNRange)(nil),                        // 87: everpage.v1.LSNRange
-	(*NotableTransaction)(nil),              // 88: everpage.v1.NotableTransaction
-	(*NotableFile)(nil),                     // 89: everpage.v1.NotableFile
-	(*LogicalMessage)(nil),                  // 90: everpage.v1.LogicalMessage
-	(*ListWritesRequest)(nil),               // 91: everpage.v1.ListWritesRequest
-	(*ListWritesResponse)(nil),              // 92: everpage.v1.ListWritesResponse
-	(*CommitWrites)(nil),                    // 93: everpage.v1.CommitWrites
-	(*WriteBucket)(nil),                     // 94: everpage.v1.WriteBucket
-	(*IssueEndpointCertificateRequest)(nil), // 95: everpage.v1.IssueEndpointCertificateRequest
-	(*ListAuthoritiesRequest)(nil),          // 96: everpage.v1.ListAuthoritiesRequest
-	(*ListAuthoritiesResponse)(nil),         // 97: everpage.v1.ListAuthoritiesResponse
-	nil,                                     // 98: everpage.v1.ReserveTimelineResponse.HistoriesEntry
-	nil,                                     // 99: everpage.v1.ReserveTimelineResponse.PlannedEntry
-	(*Collecting)(nil),                      // 100: everpage.v1.Collecting
-	(*DiskBudget)(nil),                      // 101: everpage.v1.DiskBudget
-	(*NodeHealth)(nil),                      // 102: everpage.v1.NodeHealth
-	(*LocalHistory)(nil),                    // 103: everpage.v1.LocalHistory
-	(*PageReads)(nil),                       // 104: everpage.v1.PageReads
-	(*RelFork)(nil),                         // 105: everpage.v1.RelFork
-	(*AddSourceRequest)(nil),                // 106: everpage.v1.AddSourceRequest
-	(*ListSourcesRequest)(nil),              // 107: everpage.v1.ListSourcesRequest
-	(*RemoveSourceRequest)(nil),             // 108: everpage.v1.RemoveSourceRequest
-	(*ListSourcesResponse)(nil),             // 109: everpage.v1.ListSourcesResponse
-	(*RemoveSourceResponse)(nil),            // 110: everpage.v1.RemoveSourceResponse
+	(*MountCheckpoint)(nil),                 // 29: everpage.v1.MountCheckpoint
+	(*WatchMountRequest)(nil),               // 30: everpage.v1.WatchMountRequest
+	(*MountStanding)(nil),                   // 31: everpage.v1.MountStanding
+	(*ReleaseMountRequest)(nil),             // 32: everpage.v1.ReleaseMountRequest
+	(*CheckMountRequest)(nil),               // 33: everpage.v1.CheckMountRequest
+	(*MountResponse)(nil),                   // 34: everpage.v1.MountResponse
+	(*PutFreeSpaceRequest)(nil),             // 35: everpage.v1.PutFreeSpaceRequest
+	(*PutFreeSpaceResponse)(nil),            // 36: everpage.v1.PutFreeSpaceResponse
+	(*GetFreeSpaceRequest)(nil),             // 37: everpage.v1.GetFreeSpaceRequest
+	(*GetFreeSpaceResponse)(nil),            // 38: everpage.v1.GetFreeSpaceResponse
+	(*NodeStatus)(nil),                      // 39: everpage.v1.NodeStatus
+	(*FollowStatus)(nil),                    // 40: everpage.v1.FollowStatus
+	(*StandbyStatus)(nil),                   // 41: everpage.v1.StandbyStatus
+	(*RepairRequest)(nil),                   // 42: everpage.v1.RepairRequest
+	(*RepairResponse)(nil),                  // 43: everpage.v1.RepairResponse
+	(*DamagedRelation)(nil),                 // 44: everpage.v1.DamagedRelation
+	(*InfoRequest)(nil),                     // 45: everpage.v1.InfoRequest
+	(*InfoResponse)(nil),                    // 46: everpage.v1.InfoResponse
+	(*Proof)(nil),                           // 47: everpage.v1.Proof
+	(*ReportProofRequest)(nil),              // 48: everpage.v1.ReportProofRequest
+	(*ReportProofResponse)(nil),             // 49: everpage.v1.ReportProofResponse
+	(*BranchInfo)(nil),                      // 50: everpage.v1.BranchInfo
+	(*RestorePoint)(nil),                    // 51: everpage.v1.RestorePoint
+	(*LostCommit)(nil),                      // 52: everpage.v1.LostCommit
+	(*CheckRequest)(nil),                    // 53: everpage.v1.CheckRequest
+	(*CheckResponse)(nil),                   // 54: everpage.v1.CheckResponse
+	(*ReserveTimelineRequest)(nil),          // 55: everpage.v1.ReserveTimelineRequest
+	(*ReserveTimelineResponse)(nil),         // 56: everpage.v1.ReserveTimelineResponse
+	(*ReadTailRequest)(nil),                 // 57: everpage.v1.ReadTailRequest
+	(*ReadTailResponse)(nil),                // 58: everpage.v1.ReadTailResponse
+	(*ReadWALFileRequest)(nil),              // 59: everpage.v1.ReadWALFileRequest
+	(*ReadWALFileResponse)(nil),             // 60: everpage.v1.ReadWALFileResponse
+	(*SetNodeRequest)(nil),                  // 61: everpage.v1.SetNodeRequest
+	(*SetNodeResponse)(nil),                 // 62: everpage.v1.SetNodeResponse
+	(*ListShardsRequest)(nil),               // 63: everpage.v1.ListShardsRequest
+	(*ListShardsResponse)(nil),              // 64: everpage.v1.ListShardsResponse
+	(*ShardInfo)(nil),                       // 65: everpage.v1.ShardInfo
+	(*ShardReplica)(nil),                    // 66: everpage.v1.ShardReplica
+	(*MoveShardRequest)(nil),                // 67: everpage.v1.MoveShardRequest
+	(*MoveShardResponse)(nil),               // 68: everpage.v1.MoveShardResponse
+	(*SetClusterRequest)(nil),               // 69: everpage.v1.SetClusterRequest
+	(*SetClusterResponse)(nil),              // 70: everpage.v1.SetClusterResponse
+	(*ListChunksRequest)(nil),               // 71: everpage.v1.ListChunksRequest
+	(*ChunkName)(nil),                       // 72: everpage.v1.ChunkName
+	(*ListChunksResponse)(nil),              // 73: everpage.v1.ListChunksResponse
+	(*ChunkInfo)(nil),                       // 74: everpage.v1.ChunkInfo
+	(*MoveChunkRequest)(nil),                // 75: everpage.v1.MoveChunkRequest
+	(*MoveChunkResponse)(nil),               // 76: everpage.v1.MoveChunkResponse
+	(*MakeTokenRequest)(nil),                // 77: everpage.v1.MakeTokenRequest
+	(*MakeTokenResponse)(nil),               // 78: everpage.v1.MakeTokenResponse
+	(*IssueCertificateRequest)(nil),         // 79: everpage.v1.IssueCertificateRequest
+	(*IssueCertificateResponse)(nil),        // 80: everpage.v1.IssueCertificateResponse
+	(*ListCertificatesRequest)(nil),         // 81: everpage.v1.ListCertificatesRequest
+	(*ListCertificatesResponse)(nil),        // 82: everpage.v1.ListCertificatesResponse
+	(*Certificate)(nil),                     // 83: everpage.v1.Certificate
+	(*RevokeCertificateRequest)(nil),        // 84: everpage.v1.RevokeCertificateRequest
+	(*RevokeCertificateResponse)(nil),       // 85: everpage.v1.RevokeCertificateResponse
+	(*RotateSecretsRequest)(nil),            // 86: everpage.v1.RotateSecretsRequest
+	(*RotateSecretsResponse)(nil),           // 87: everpage.v1.RotateSecretsResponse
+	(*ListNotableRequest)(nil),              // 88: everpage.v1.ListNotableRequest
+	(*ListNotableResponse)(nil),             // 89: everpage.v1.ListNotableResponse
+	(*LSNRange)(nil),                        // 90: everpage.v1.LSNRange
+	(*NotableTransaction)(nil),              // 91: everpage.v1.NotableTransaction
+	(*NotableFile)(nil),                     // 92: everpage.v1.NotableFile
+	(*LogicalMessage)(nil),                  // 93: everpage.v1.LogicalMessage
+	(*ListWritesRequest)(nil),               // 94: everpage.v1.ListWritesRequest
+	(*ListWritesResponse)(nil),              // 95: everpage.v1.ListWritesResponse
+	(*CommitWrites)(nil),                    // 96: everpage.v1.CommitWrites
+	(*WriteBucket)(nil),                     // 97: everpage.v1.WriteBucket
+	(*IssueEndpointCertificateRequest)(nil), // 98: everpage.v1.IssueEndpointCertificateRequest
+	(*ListAuthoritiesRequest)(nil),          // 99: everpage.v1.ListAuthoritiesRequest
+	(*ListAuthoritiesResponse)(nil),         // 100: everpage.v1.ListAuthoritiesResponse
+	nil,                                     // 101: everpage.v1.ReserveTimelineResponse.HistoriesEntry
+	nil,                                     // 102: everpage.v1.ReserveTimelineResponse.PlannedEntry
+	(*Collecting)(nil),                      // 103: everpage.v1.Collecting
+	(*DiskBudget)(nil),                      // 104: everpage.v1.DiskBudget
+	(*NodeHealth)(nil),                      // 105: everpage.v1.NodeHealth
+	(*LocalHistory)(nil),                    // 106: everpage.v1.LocalHistory
+	(*PageReads)(nil),                       // 107: everpage.v1.PageReads
+	(*RelFork)(nil),                         // 108: everpage.v1.RelFork
+	(*AddSourceRequest)(nil),                // 109: everpage.v1.AddSourceRequest
+	(*ListSourcesRequest)(nil),              // 110: everpage.v1.ListSourcesRequest
+	(*RemoveSourceRequest)(nil),             // 111: everpage.v1.RemoveSourceRequest
+	(*ListSourcesResponse)(nil),             // 112: everpage.v1.ListSourcesResponse
+	(*RemoveSourceResponse)(nil),            // 113: everpage.v1.RemoveSourceResponse
 }
 var file_everpage_v1_admin_proto_depIdxs = []int32{
 	2,   // 0: everpage.v1.ActivityResponse.kinds:type_name -> everpage.v1.KindActivity
@@ -7754,133 +8010,137 @@ var file_everpage_v1_admin_proto_depIdxs = []int32{
 	4,   // 4: everpage.v1.RelationActivity.wal:type_name -> everpage.v1.WALAmounts
 	7,   // 5: everpage.v1.AttachResponse.checks:type_name -> everpage.v1.Preflight
 	14,  // 6: everpage.v1.TakeOverOutcome.pending:type_name -> everpage.v1.PendingTakeOver
-	36,  // 7: everpage.v1.StatusResponse.nodes:type_name -> everpage.v1.NodeStatus
-	37,  // 8: everpage.v1.StatusResponse.follow:type_name -> everpage.v1.FollowStatus
+	39,  // 7: everpage.v1.StatusResponse.nodes:type_name -> everpage.v1.NodeStatus
+	40,  // 8: everpage.v1.StatusResponse.follow:type_name -> everpage.v1.FollowStatus
 	24,  // 9: everpage.v1.StatusResponse.leases:type_name -> everpage.v1.LeaseStatus
 	27,  // 10: everpage.v1.LeaseStatus.mount:type_name -> everpage.v1.MountStatus
 	26,  // 11: everpage.v1.MountReport.usage:type_name -> everpage.v1.MountUsage
 	25,  // 12: everpage.v1.MountStatus.report:type_name -> everpage.v1.MountReport
 	25,  // 13: everpage.v1.ReportMountRequest.report:type_name -> everpage.v1.MountReport
-	100, // 14: everpage.v1.NodeStatus.collecting:type_name -> everpage.v1.Collecting
-	101, // 15: everpage.v1.NodeStatus.budget:type_name -> everpage.v1.DiskBudget
-	102, // 16: everpage.v1.NodeStatus.health:type_name -> everpage.v1.NodeHealth
-	103, // 17: everpage.v1.NodeStatus.local_history:type_name -> everpage.v1.LocalHistory
-	104, // 18: everpage.v1.NodeStatus.page_reads:type_name -> everpage.v1.PageReads
-	38,  // 19: everpage.v1.FollowStatus.standby:type_name -> everpage.v1.StandbyStatus
-	14,  // 20: everpage.v1.FollowStatus.take_over:type_name -> everpage.v1.PendingTakeOver
-	15,  // 21: everpage.v1.FollowStatus.left_behind:type_name -> everpage.v1.LeftBehind
-	41,  // 22: everpage.v1.RepairResponse.relations:type_name -> everpage.v1.DamagedRelation
-	47,  // 23: everpage.v1.InfoResponse.branches:type_name -> everpage.v1.BranchInfo
-	44,  // 24: everpage.v1.InfoResponse.proof:type_name -> everpage.v1.Proof
-	44,  // 25: everpage.v1.ReportProofRequest.proof:type_name -> everpage.v1.Proof
-	49,  // 26: everpage.v1.BranchInfo.lost:type_name -> everpage.v1.LostCommit
-	41,  // 27: everpage.v1.BranchInfo.damaged:type_name -> everpage.v1.DamagedRelation
-	48,  // 28: everpage.v1.BranchInfo.restore_points:type_name -> everpage.v1.RestorePoint
-	98,  // 29: everpage.v1.ReserveTimelineResponse.histories:type_name -> everpage.v1.ReserveTimelineResponse.HistoriesEntry
-	99,  // 30: everpage.v1.ReserveTimelineResponse.planned:type_name -> everpage.v1.ReserveTimelineResponse.PlannedEntry
-	62,  // 31: everpage.v1.ListShardsResponse.shards:type_name -> everpage.v1.ShardInfo
-	63,  // 32: everpage.v1.ShardInfo.replicas:type_name -> everpage.v1.ShardReplica
-	105, // 33: everpage.v1.ListChunksRequest.rel:type_name -> everpage.v1.RelFork
-	69,  // 34: everpage.v1.ListChunksRequest.after:type_name -> everpage.v1.ChunkName
-	105, // 35: everpage.v1.ChunkName.rel:type_name -> everpage.v1.RelFork
-	71,  // 36: everpage.v1.ListChunksResponse.chunks:type_name -> everpage.v1.ChunkInfo
-	69,  // 37: everpage.v1.ChunkInfo.chunk:type_name -> everpage.v1.ChunkName
-	63,  // 38: everpage.v1.ChunkInfo.replicas:type_name -> everpage.v1.ShardReplica
-	69,  // 39: everpage.v1.MoveChunkRequest.chunk:type_name -> everpage.v1.ChunkName
-	80,  // 40: everpage.v1.ListCertificatesResponse.certificates:type_name -> everpage.v1.Certificate
-	88,  // 41: everpage.v1.ListNotableResponse.transactions:type_name -> everpage.v1.NotableTransaction
-	87,  // 42: everpage.v1.ListNotableResponse.gaps:type_name -> everpage.v1.LSNRange
-	89,  // 43: everpage.v1.NotableTransaction.files:type_name -> everpage.v1.NotableFile
-	90,  // 44: everpage.v1.NotableTransaction.messages:type_name -> everpage.v1.LogicalMessage
-	87,  // 45: everpage.v1.ListWritesResponse.gaps:type_name -> everpage.v1.LSNRange
-	93,  // 46: everpage.v1.ListWritesResponse.commits:type_name -> everpage.v1.CommitWrites
-	94,  // 47: everpage.v1.ListWritesResponse.buckets:type_name -> everpage.v1.WriteBucket
-	90,  // 48: everpage.v1.ListWritesResponse.messages:type_name -> everpage.v1.LogicalMessage
-	5,   // 49: everpage.v1.AdminService.Attach:input_type -> everpage.v1.AttachRequest
-	16,  // 50: everpage.v1.AdminService.Detach:input_type -> everpage.v1.DetachRequest
-	8,   // 51: everpage.v1.AdminService.AcceptServer:input_type -> everpage.v1.AcceptServerRequest
-	9,   // 52: everpage.v1.AdminService.TakeOver:input_type -> everpage.v1.TakeOverRequest
-	11,  // 53: everpage.v1.AdminService.ConfirmTakeOver:input_type -> everpage.v1.ConfirmTakeOverRequest
-	12,  // 54: everpage.v1.AdminService.GiveBack:input_type -> everpage.v1.GiveBackRequest
-	17,  // 55: everpage.v1.AdminService.DropHistory:input_type -> everpage.v1.DropHistoryRequest
-	22,  // 56: everpage.v1.AdminService.Status:input_type -> everpage.v1.StatusRequest
-	42,  // 57: everpage.v1.AdminService.Info:input_type -> everpage.v1.InfoRequest
-	52,  // 58: everpage.v1.AdminService.ReserveTimeline:input_type -> everpage.v1.ReserveTimelineRequest
-	28,  // 59: everpage.v1.AdminService.ReportMount:input_type -> everpage.v1.ReportMountRequest
-	29,  // 60: everpage.v1.AdminService.ReleaseMount:input_type -> everpage.v1.ReleaseMountRequest
-	30,  // 61: everpage.v1.AdminService.CheckMount:input_type -> everpage.v1.CheckMountRequest
-	32,  // 62: everpage.v1.AdminService.PutFreeSpace:input_type -> everpage.v1.PutFreeSpaceRequest
-	34,  // 63: everpage.v1.AdminService.GetFreeSpace:input_type -> everpage.v1.GetFreeSpaceRequest
-	54,  // 64: everpage.v1.AdminService.ReadTail:input_type -> everpage.v1.ReadTailRequest
-	56,  // 65: everpage.v1.AdminService.ReadWALFile:input_type -> everpage.v1.ReadWALFileRequest
-	50,  // 66: everpage.v1.AdminService.Check:input_type -> everpage.v1.CheckRequest
-	39,  // 67: everpage.v1.AdminService.Repair:input_type -> everpage.v1.RepairRequest
-	58,  // 68: everpage.v1.AdminService.SetNode:input_type -> everpage.v1.SetNodeRequest
-	60,  // 69: everpage.v1.AdminService.ListShards:input_type -> everpage.v1.ListShardsRequest
-	64,  // 70: everpage.v1.AdminService.MoveShard:input_type -> everpage.v1.MoveShardRequest
-	66,  // 71: everpage.v1.AdminService.SetCluster:input_type -> everpage.v1.SetClusterRequest
-	20,  // 72: everpage.v1.AdminService.ForgetServer:input_type -> everpage.v1.ForgetServerRequest
-	68,  // 73: everpage.v1.AdminService.ListChunks:input_type -> everpage.v1.ListChunksRequest
-	72,  // 74: everpage.v1.AdminService.MoveChunk:input_type -> everpage.v1.MoveChunkRequest
-	74,  // 75: everpage.v1.AdminService.MakeToken:input_type -> everpage.v1.MakeTokenRequest
-	76,  // 76: everpage.v1.AdminService.IssueCertificate:input_type -> everpage.v1.IssueCertificateRequest
-	95,  // 77: everpage.v1.AdminService.IssueEndpointCertificate:input_type -> everpage.v1.IssueEndpointCertificateRequest
-	96,  // 78: everpage.v1.AdminService.ListAuthorities:input_type -> everpage.v1.ListAuthoritiesRequest
-	78,  // 79: everpage.v1.AdminService.ListCertificates:input_type -> everpage.v1.ListCertificatesRequest
-	81,  // 80: everpage.v1.AdminService.RevokeCertificate:input_type -> everpage.v1.RevokeCertificateRequest
-	83,  // 81: everpage.v1.AdminService.RotateSecrets:input_type -> everpage.v1.RotateSecretsRequest
-	45,  // 82: everpage.v1.AdminService.ReportProof:input_type -> everpage.v1.ReportProofRequest
-	0,   // 83: everpage.v1.AdminService.Activity:input_type -> everpage.v1.ActivityRequest
-	85,  // 84: everpage.v1.AdminService.ListNotable:input_type -> everpage.v1.ListNotableRequest
-	91,  // 85: everpage.v1.AdminService.ListWrites:input_type -> everpage.v1.ListWritesRequest
-	106, // 86: everpage.v1.AdminService.AddSource:input_type -> everpage.v1.AddSourceRequest
-	107, // 87: everpage.v1.AdminService.ListSources:input_type -> everpage.v1.ListSourcesRequest
-	108, // 88: everpage.v1.AdminService.RemoveSource:input_type -> everpage.v1.RemoveSourceRequest
-	6,   // 89: everpage.v1.AdminService.Attach:output_type -> everpage.v1.AttachResponse
-	19,  // 90: everpage.v1.AdminService.Detach:output_type -> everpage.v1.DetachResponse
-	6,   // 91: everpage.v1.AdminService.AcceptServer:output_type -> everpage.v1.AttachResponse
-	10,  // 92: everpage.v1.AdminService.TakeOver:output_type -> everpage.v1.TakeOverResponse
-	13,  // 93: everpage.v1.AdminService.ConfirmTakeOver:output_type -> everpage.v1.TakeOverOutcome
-	13,  // 94: everpage.v1.AdminService.GiveBack:output_type -> everpage.v1.TakeOverOutcome
-	18,  // 95: everpage.v1.AdminService.DropHistory:output_type -> everpage.v1.DropHistoryResponse
-	23,  // 96: everpage.v1.AdminService.Status:output_type -> everpage.v1.StatusResponse
-	43,  // 97: everpage.v1.AdminService.Info:output_type -> everpage.v1.InfoResponse
-	53,  // 98: everpage.v1.AdminService.ReserveTimeline:output_type -> everpage.v1.ReserveTimelineResponse
-	31,  // 99: everpage.v1.AdminService.ReportMount:output_type -> everpage.v1.MountResponse
-	31,  // 100: everpage.v1.AdminService.ReleaseMount:output_type -> everpage.v1.MountResponse
-	31,  // 101: everpage.v1.AdminService.CheckMount:output_type -> everpage.v1.MountResponse
-	33,  // 102: everpage.v1.AdminService.PutFreeSpace:output_type -> everpage.v1.PutFreeSpaceResponse
-	35,  // 103: everpage.v1.AdminService.GetFreeSpace:output_type -> everpage.v1.GetFreeSpaceResponse
-	55,  // 104: everpage.v1.AdminService.ReadTail:output_type -> everpage.v1.ReadTailResponse
-	57,  // 105: everpage.v1.AdminService.ReadWALFile:output_type -> everpage.v1.ReadWALFileResponse
-	51,  // 106: everpage.v1.AdminService.Check:output_type -> everpage.v1.CheckResponse
-	40,  // 107: everpage.v1.AdminService.Repair:output_type -> everpage.v1.RepairResponse
-	59,  // 108: everpage.v1.AdminService.SetNode:output_type -> everpage.v1.SetNodeResponse
-	61,  // 109: everpage.v1.AdminService.ListShards:output_type -> everpage.v1.ListShardsResponse
-	65,  // 110: everpage.v1.AdminService.MoveShard:output_type -> everpage.v1.MoveShardResponse
-	67,  // 111: everpage.v1.AdminService.SetCluster:output_type -> everpage.v1.SetClusterResponse
-	21,  // 112: everpage.v1.AdminService.ForgetServer:output_type -> everpage.v1.ForgetServerResponse
-	70,  // 113: everpage.v1.AdminService.ListChunks:output_type -> everpage.v1.ListChunksResponse
-	73,  // 114: everpage.v1.AdminService.MoveChunk:output_type -> everpage.v1.MoveChunkResponse
-	75,  // 115: everpage.v1.AdminService.MakeToken:output_type -> everpage.v1.MakeTokenResponse
-	77,  // 116: everpage.v1.AdminService.IssueCertificate:output_type -> everpage.v1.IssueCertificateResponse
-	77,  // 117: everpage.v1.AdminService.IssueEndpointCertificate:output_type -> everpage.v1.IssueCertificateResponse
-	97,  // 118: everpage.v1.AdminService.ListAuthorities:output_type -> everpage.v1.ListAuthoritiesResponse
-	79,  // 119: everpage.v1.AdminService.ListCertificates:output_type -> everpage.v1.ListCertificatesResponse
-	82,  // 120: everpage.v1.AdminService.RevokeCertificate:output_type -> everpage.v1.RevokeCertificateResponse
-	84,  // 121: everpage.v1.AdminService.RotateSecrets:output_type -> everpage.v1.RotateSecretsResponse
-	46,  // 122: everpage.v1.AdminService.ReportProof:output_type -> everpage.v1.ReportProofResponse
-	1,   // 123: everpage.v1.AdminService.Activity:output_type -> everpage.v1.ActivityResponse
-	86,  // 124: everpage.v1.AdminService.ListNotable:output_type -> everpage.v1.ListNotableResponse
-	92,  // 125: everpage.v1.AdminService.ListWrites:output_type -> everpage.v1.ListWritesResponse
-	6,   // 126: everpage.v1.AdminService.AddSource:output_type -> everpage.v1.AttachResponse
-	109, // 127: everpage.v1.AdminService.ListSources:output_type -> everpage.v1.ListSourcesResponse
-	110, // 128: everpage.v1.AdminService.RemoveSource:output_type -> everpage.v1.RemoveSourceResponse
-	89,  // [89:129] is the sub-list for method output_type
-	49,  // [49:89] is the sub-list for method input_type
-	49,  // [49:49] is the sub-list for extension type_name
-	49,  // [49:49] is the sub-list for extension extendee
-	0,   // [0:49] is the sub-list for field type_name
+	29,  // 14: everpage.v1.ReportMountRequest.checkpoint:type_name -> everpage.v1.MountCheckpoint
+	31,  // 15: everpage.v1.WatchMountRequest.known:type_name -> everpage.v1.MountStanding
+	103, // 16: everpage.v1.NodeStatus.collecting:type_name -> everpage.v1.Collecting
+	104, // 17: everpage.v1.NodeStatus.budget:type_name -> everpage.v1.DiskBudget
+	105, // 18: everpage.v1.NodeStatus.health:type_name -> everpage.v1.NodeHealth
+	106, // 19: everpage.v1.NodeStatus.local_history:type_name -> everpage.v1.LocalHistory
+	107, // 20: everpage.v1.NodeStatus.page_reads:type_name -> everpage.v1.PageReads
+	41,  // 21: everpage.v1.FollowStatus.standby:type_name -> everpage.v1.StandbyStatus
+	14,  // 22: everpage.v1.FollowStatus.take_over:type_name -> everpage.v1.PendingTakeOver
+	15,  // 23: everpage.v1.FollowStatus.left_behind:type_name -> everpage.v1.LeftBehind
+	44,  // 24: everpage.v1.RepairResponse.relations:type_name -> everpage.v1.DamagedRelation
+	50,  // 25: everpage.v1.InfoResponse.branches:type_name -> everpage.v1.BranchInfo
+	47,  // 26: everpage.v1.InfoResponse.proof:type_name -> everpage.v1.Proof
+	47,  // 27: everpage.v1.ReportProofRequest.proof:type_name -> everpage.v1.Proof
+	52,  // 28: everpage.v1.BranchInfo.lost:type_name -> everpage.v1.LostCommit
+	44,  // 29: everpage.v1.BranchInfo.damaged:type_name -> everpage.v1.DamagedRelation
+	51,  // 30: everpage.v1.BranchInfo.restore_points:type_name -> everpage.v1.RestorePoint
+	101, // 31: everpage.v1.ReserveTimelineResponse.histories:type_name -> everpage.v1.ReserveTimelineResponse.HistoriesEntry
+	102, // 32: everpage.v1.ReserveTimelineResponse.planned:type_name -> everpage.v1.ReserveTimelineResponse.PlannedEntry
+	65,  // 33: everpage.v1.ListShardsResponse.shards:type_name -> everpage.v1.ShardInfo
+	66,  // 34: everpage.v1.ShardInfo.replicas:type_name -> everpage.v1.ShardReplica
+	108, // 35: everpage.v1.ListChunksRequest.rel:type_name -> everpage.v1.RelFork
+	72,  // 36: everpage.v1.ListChunksRequest.after:type_name -> everpage.v1.ChunkName
+	108, // 37: everpage.v1.ChunkName.rel:type_name -> everpage.v1.RelFork
+	74,  // 38: everpage.v1.ListChunksResponse.chunks:type_name -> everpage.v1.ChunkInfo
+	72,  // 39: everpage.v1.ChunkInfo.chunk:type_name -> everpage.v1.ChunkName
+	66,  // 40: everpage.v1.ChunkInfo.replicas:type_name -> everpage.v1.ShardReplica
+	72,  // 41: everpage.v1.MoveChunkRequest.chunk:type_name -> everpage.v1.ChunkName
+	83,  // 42: everpage.v1.ListCertificatesResponse.certificates:type_name -> everpage.v1.Certificate
+	91,  // 43: everpage.v1.ListNotableResponse.transactions:type_name -> everpage.v1.NotableTransaction
+	90,  // 44: everpage.v1.ListNotableResponse.gaps:type_name -> everpage.v1.LSNRange
+	92,  // 45: everpage.v1.NotableTransaction.files:type_name -> everpage.v1.NotableFile
+	93,  // 46: everpage.v1.NotableTransaction.messages:type_name -> everpage.v1.LogicalMessage
+	90,  // 47: everpage.v1.ListWritesResponse.gaps:type_name -> everpage.v1.LSNRange
+	96,  // 48: everpage.v1.ListWritesResponse.commits:type_name -> everpage.v1.CommitWrites
+	97,  // 49: everpage.v1.ListWritesResponse.buckets:type_name -> everpage.v1.WriteBucket
+	93,  // 50: everpage.v1.ListWritesResponse.messages:type_name -> everpage.v1.LogicalMessage
+	5,   // 51: everpage.v1.AdminService.Attach:input_type -> everpage.v1.AttachRequest
+	16,  // 52: everpage.v1.AdminService.Detach:input_type -> everpage.v1.DetachRequest
+	8,   // 53: everpage.v1.AdminService.AcceptServer:input_type -> everpage.v1.AcceptServerRequest
+	9,   // 54: everpage.v1.AdminService.TakeOver:input_type -> everpage.v1.TakeOverRequest
+	11,  // 55: everpage.v1.AdminService.ConfirmTakeOver:input_type -> everpage.v1.ConfirmTakeOverRequest
+	12,  // 56: everpage.v1.AdminService.GiveBack:input_type -> everpage.v1.GiveBackRequest
+	17,  // 57: everpage.v1.AdminService.DropHistory:input_type -> everpage.v1.DropHistoryRequest
+	22,  // 58: everpage.v1.AdminService.Status:input_type -> everpage.v1.StatusRequest
+	45,  // 59: everpage.v1.AdminService.Info:input_type -> everpage.v1.InfoRequest
+	55,  // 60: everpage.v1.AdminService.ReserveTimeline:input_type -> everpage.v1.ReserveTimelineRequest
+	28,  // 61: everpage.v1.AdminService.ReportMount:input_type -> everpage.v1.ReportMountRequest
+	32,  // 62: everpage.v1.AdminService.ReleaseMount:input_type -> everpage.v1.ReleaseMountRequest
+	33,  // 63: everpage.v1.AdminService.CheckMount:input_type -> everpage.v1.CheckMountRequest
+	30,  // 64: everpage.v1.AdminService.WatchMount:input_type -> everpage.v1.WatchMountRequest
+	35,  // 65: everpage.v1.AdminService.PutFreeSpace:input_type -> everpage.v1.PutFreeSpaceRequest
+	37,  // 66: everpage.v1.AdminService.GetFreeSpace:input_type -> everpage.v1.GetFreeSpaceRequest
+	57,  // 67: everpage.v1.AdminService.ReadTail:input_type -> everpage.v1.ReadTailRequest
+	59,  // 68: everpage.v1.AdminService.ReadWALFile:input_type -> everpage.v1.ReadWALFileRequest
+	53,  // 69: everpage.v1.AdminService.Check:input_type -> everpage.v1.CheckRequest
+	42,  // 70: everpage.v1.AdminService.Repair:input_type -> everpage.v1.RepairRequest
+	61,  // 71: everpage.v1.AdminService.SetNode:input_type -> everpage.v1.SetNodeRequest
+	63,  // 72: everpage.v1.AdminService.ListShards:input_type -> everpage.v1.ListShardsRequest
+	67,  // 73: everpage.v1.AdminService.MoveShard:input_type -> everpage.v1.MoveShardRequest
+	69,  // 74: everpage.v1.AdminService.SetCluster:input_type -> everpage.v1.SetClusterRequest
+	20,  // 75: everpage.v1.AdminService.ForgetServer:input_type -> everpage.v1.ForgetServerRequest
+	71,  // 76: everpage.v1.AdminService.ListChunks:input_type -> everpage.v1.ListChunksRequest
+	75,  // 77: everpage.v1.AdminService.MoveChunk:input_type -> everpage.v1.MoveChunkRequest
+	77,  // 78: everpage.v1.AdminService.MakeToken:input_type -> everpage.v1.MakeTokenRequest
+	79,  // 79: everpage.v1.AdminService.IssueCertificate:input_type -> everpage.v1.IssueCertificateRequest
+	98,  // 80: everpage.v1.AdminService.IssueEndpointCertificate:input_type -> everpage.v1.IssueEndpointCertificateRequest
+	99,  // 81: everpage.v1.AdminService.ListAuthorities:input_type -> everpage.v1.ListAuthoritiesRequest
+	81,  // 82: everpage.v1.AdminService.ListCertificates:input_type -> everpage.v1.ListCertificatesRequest
+	84,  // 83: everpage.v1.AdminService.RevokeCertificate:input_type -> everpage.v1.RevokeCertificateRequest
+	86,  // 84: everpage.v1.AdminService.RotateSecrets:input_type -> everpage.v1.RotateSecretsRequest
+	48,  // 85: everpage.v1.AdminService.ReportProof:input_type -> everpage.v1.ReportProofRequest
+	0,   // 86: everpage.v1.AdminService.Activity:input_type -> everpage.v1.ActivityRequest
+	88,  // 87: everpage.v1.AdminService.ListNotable:input_type -> everpage.v1.ListNotableRequest
+	94,  // 88: everpage.v1.AdminService.ListWrites:input_type -> everpage.v1.ListWritesRequest
+	109, // 89: everpage.v1.AdminService.AddSource:input_type -> everpage.v1.AddSourceRequest
+	110, // 90: everpage.v1.AdminService.ListSources:input_type -> everpage.v1.ListSourcesRequest
+	111, // 91: everpage.v1.AdminService.RemoveSource:input_type -> everpage.v1.RemoveSourceRequest
+	6,   // 92: everpage.v1.AdminService.Attach:output_type -> everpage.v1.AttachResponse
+	19,  // 93: everpage.v1.AdminService.Detach:output_type -> everpage.v1.DetachResponse
+	6,   // 94: everpage.v1.AdminService.AcceptServer:output_type -> everpage.v1.AttachResponse
+	10,  // 95: everpage.v1.AdminService.TakeOver:output_type -> everpage.v1.TakeOverResponse
+	13,  // 96: everpage.v1.AdminService.ConfirmTakeOver:output_type -> everpage.v1.TakeOverOutcome
+	13,  // 97: everpage.v1.AdminService.GiveBack:output_type -> everpage.v1.TakeOverOutcome
+	18,  // 98: everpage.v1.AdminService.DropHistory:output_type -> everpage.v1.DropHistoryResponse
+	23,  // 99: everpage.v1.AdminService.Status:output_type -> everpage.v1.StatusResponse
+	46,  // 100: everpage.v1.AdminService.Info:output_type -> everpage.v1.InfoResponse
+	56,  // 101: everpage.v1.AdminService.ReserveTimeline:output_type -> everpage.v1.ReserveTimelineResponse
+	34,  // 102: everpage.v1.AdminService.ReportMount:output_type -> everpage.v1.MountResponse
+	34,  // 103: everpage.v1.AdminService.ReleaseMount:output_type -> everpage.v1.MountResponse
+	34,  // 104: everpage.v1.AdminService.CheckMount:output_type -> everpage.v1.MountResponse
+	31,  // 105: everpage.v1.AdminService.WatchMount:output_type -> everpage.v1.MountStanding
+	36,  // 106: everpage.v1.AdminService.PutFreeSpace:output_type -> everpage.v1.PutFreeSpaceResponse
+	38,  // 107: everpage.v1.AdminService.GetFreeSpace:output_type -> everpage.v1.GetFreeSpaceResponse
+	58,  // 108: everpage.v1.AdminService.ReadTail:output_type -> everpage.v1.ReadTailResponse
+	60,  // 109: everpage.v1.AdminService.ReadWALFile:output_type -> everpage.v1.ReadWALFileResponse
+	54,  // 110: everpage.v1.AdminService.Check:output_type -> everpage.v1.CheckResponse
+	43,  // 111: everpage.v1.AdminService.Repair:output_type -> everpage.v1.RepairResponse
+	62,  // 112: everpage.v1.AdminService.SetNode:output_type -> everpage.v1.SetNodeResponse
+	64,  // 113: everpage.v1.AdminService.ListShards:output_type -> everpage.v1.ListShardsResponse
+	68,  // 114: everpage.v1.AdminService.MoveShard:output_type -> everpage.v1.MoveShardResponse
+	70,  // 115: everpage.v1.AdminService.SetCluster:output_type -> everpage.v1.SetClusterResponse
+	21,  // 116: everpage.v1.AdminService.ForgetServer:output_type -> everpage.v1.ForgetServerResponse
+	73,  // 117: everpage.v1.AdminService.ListChunks:output_type -> everpage.v1.ListChunksResponse
+	76,  // 118: everpage.v1.AdminService.MoveChunk:output_type -> everpage.v1.MoveChunkResponse
+	78,  // 119: everpage.v1.AdminService.MakeToken:output_type -> everpage.v1.MakeTokenResponse
+	80,  // 120: everpage.v1.AdminService.IssueCertificate:output_type -> everpage.v1.IssueCertificateResponse
+	80,  // 121: everpage.v1.AdminService.IssueEndpointCertificate:output_type -> everpage.v1.IssueCertificateResponse
+	100, // 122: everpage.v1.AdminService.ListAuthorities:output_type -> everpage.v1.ListAuthoritiesResponse
+	82,  // 123: everpage.v1.AdminService.ListCertificates:output_type -> everpage.v1.ListCertificatesResponse
+	85,  // 124: everpage.v1.AdminService.RevokeCertificate:output_type -> everpage.v1.RevokeCertificateResponse
+	87,  // 125: everpage.v1.AdminService.RotateSecrets:output_type -> everpage.v1.RotateSecretsResponse
+	49,  // 126: everpage.v1.AdminService.ReportProof:output_type -> everpage.v1.ReportProofResponse
+	1,   // 127: everpage.v1.AdminService.Activity:output_type -> everpage.v1.ActivityResponse
+	89,  // 128: everpage.v1.AdminService.ListNotable:output_type -> everpage.v1.ListNotableResponse
+	95,  // 129: everpage.v1.AdminService.ListWrites:output_type -> everpage.v1.ListWritesResponse
+	6,   // 130: everpage.v1.AdminService.AddSource:output_type -> everpage.v1.AttachResponse
+	112, // 131: everpage.v1.AdminService.ListSources:output_type -> everpage.v1.ListSourcesResponse
+	113, // 132: everpage.v1.AdminService.RemoveSource:output_type -> everpage.v1.RemoveSourceResponse
+	92,  // [92:133] is the sub-list for method output_type
+	51,  // [51:92] is the sub-list for method input_type
+	51,  // [51:51] is the sub-list for extension type_name
+	51,  // [51:51] is the sub-list for extension extendee
+	0,   // [0:51] is the sub-list for field type_name
 }
 
 func init() { file_everpage_v1_admin_proto_init() }
@@ -7891,15 +8151,15 @@ func file_everpage_v1_admin_proto_init() {
 	file_everpage_v1_source_proto_init()
 	file_everpage_v1_types_proto_init()
 	file_everpage_v1_admin_proto_msgTypes[10].OneofWrappers = []any{}
-	file_everpage_v1_admin_proto_msgTypes[47].OneofWrappers = []any{}
-	file_everpage_v1_admin_proto_msgTypes[68].OneofWrappers = []any{}
+	file_everpage_v1_admin_proto_msgTypes[50].OneofWrappers = []any{}
+	file_everpage_v1_admin_proto_msgTypes[71].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_everpage_v1_admin_proto_rawDesc), len(file_everpage_v1_admin_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   100,
+			NumMessages:   103,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

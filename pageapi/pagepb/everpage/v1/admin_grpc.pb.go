@@ -31,6 +31,7 @@ const (
 	AdminService_ReportMount_FullMethodName              = "/everpage.v1.AdminService/ReportMount"
 	AdminService_ReleaseMount_FullMethodName             = "/everpage.v1.AdminService/ReleaseMount"
 	AdminService_CheckMount_FullMethodName               = "/everpage.v1.AdminService/CheckMount"
+	AdminService_WatchMount_FullMethodName               = "/everpage.v1.AdminService/WatchMount"
 	AdminService_PutFreeSpace_FullMethodName             = "/everpage.v1.AdminService/PutFreeSpace"
 	AdminService_GetFreeSpace_FullMethodName             = "/everpage.v1.AdminService/GetFreeSpace"
 	AdminService_ReadTail_FullMethodName                 = "/everpage.v1.AdminService/ReadTail"
@@ -89,6 +90,8 @@ type AdminServiceClient interface {
 	ReleaseMount(ctx context.Context, in *ReleaseMountRequest, opts ...grpc.CallOption) (*MountResponse, error)
 	// CheckMount reports whether a recovery from the object store would serve a mount.
 	CheckMount(ctx context.Context, in *CheckMountRequest, opts ...grpc.CallOption) (*MountResponse, error)
+	// WatchMount tells a mounted primary of take-overs, and tells this node whether that primary is shut down.
+	WatchMount(ctx context.Context, in *WatchMountRequest, opts ...grpc.CallOption) (*MountStanding, error)
 	// PutFreeSpace replaces the free space maps that this node keeps for the successor of a mounted primary.
 	PutFreeSpace(ctx context.Context, opts ...grpc.CallOption) (grpc.ClientStreamingClient[PutFreeSpaceRequest, PutFreeSpaceResponse], error)
 	// GetFreeSpace returns them.
@@ -276,6 +279,16 @@ func (c *adminServiceClient) CheckMount(ctx context.Context, in *CheckMountReque
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(MountResponse)
 	err := c.cc.Invoke(ctx, AdminService_CheckMount_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *adminServiceClient) WatchMount(ctx context.Context, in *WatchMountRequest, opts ...grpc.CallOption) (*MountStanding, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(MountStanding)
+	err := c.cc.Invoke(ctx, AdminService_WatchMount_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -611,6 +624,8 @@ type AdminServiceServer interface {
 	ReleaseMount(context.Context, *ReleaseMountRequest) (*MountResponse, error)
 	// CheckMount reports whether a recovery from the object store would serve a mount.
 	CheckMount(context.Context, *CheckMountRequest) (*MountResponse, error)
+	// WatchMount tells a mounted primary of take-overs, and tells this node whether that primary is shut down.
+	WatchMount(context.Context, *WatchMountRequest) (*MountStanding, error)
 	// PutFreeSpace replaces the free space maps that this node keeps for the successor of a mounted primary.
 	PutFreeSpace(grpc.ClientStreamingServer[PutFreeSpaceRequest, PutFreeSpaceResponse]) error
 	// GetFreeSpace returns them.
@@ -712,6 +727,9 @@ func (UnimplementedAdminServiceServer) ReleaseMount(context.Context, *ReleaseMou
 }
 func (UnimplementedAdminServiceServer) CheckMount(context.Context, *CheckMountRequest) (*MountResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method CheckMount not implemented")
+}
+func (UnimplementedAdminServiceServer) WatchMount(context.Context, *WatchMountRequest) (*MountStanding, error) {
+	return nil, status.Error(codes.Unimplemented, "method WatchMount not implemented")
 }
 func (UnimplementedAdminServiceServer) PutFreeSpace(grpc.ClientStreamingServer[PutFreeSpaceRequest, PutFreeSpaceResponse]) error {
 	return status.Error(codes.Unimplemented, "method PutFreeSpace not implemented")
@@ -1045,6 +1063,24 @@ func _AdminService_CheckMount_Handler(srv interface{}, ctx context.Context, dec 
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(AdminServiceServer).CheckMount(ctx, req.(*CheckMountRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _AdminService_WatchMount_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(WatchMountRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServiceServer).WatchMount(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: AdminService_WatchMount_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServiceServer).WatchMount(ctx, req.(*WatchMountRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -1561,6 +1597,10 @@ var AdminService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "CheckMount",
 			Handler:    _AdminService_CheckMount_Handler,
+		},
+		{
+			MethodName: "WatchMount",
+			Handler:    _AdminService_WatchMount_Handler,
 		},
 		{
 			MethodName: "GetFreeSpace",

@@ -499,6 +499,7 @@ type NodeHealth struct {
 	Duties               []*Duty                `protobuf:"bytes,11,rep,name=duties,proto3" json:"duties,omitempty"`                                                                 // empty in older releases
 	ConfigurationSeconds *float64               `protobuf:"fixed64,12,opt,name=configuration_seconds,json=configurationSeconds,proto3,oneof" json:"configuration_seconds,omitempty"` // since the node last captured the configuration of main's primary
 	UnusedSettings       []*UnusedSetting       `protobuf:"bytes,13,rep,name=unused_settings,json=unusedSettings,proto3" json:"unused_settings,omitempty"`
+	RefusedMounts        []*RefusedMount        `protobuf:"bytes,14,rep,name=refused_mounts,json=refusedMounts,proto3" json:"refused_mounts,omitempty"`
 	unknownFields        protoimpl.UnknownFields
 	sizeCache            protoimpl.SizeCache
 }
@@ -624,6 +625,74 @@ func (x *NodeHealth) GetUnusedSettings() []*UnusedSetting {
 	return nil
 }
 
+func (x *NodeHealth) GetRefusedMounts() []*RefusedMount {
+	if x != nil {
+		return x.RefusedMounts
+	}
+	return nil
+}
+
+// RefusedMount describes a mount whose reports a node keeps refusing.
+type RefusedMount struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Holder        string                 `protobuf:"bytes,1,opt,name=holder,proto3" json:"holder,omitempty"`
+	Reason        string                 `protobuf:"bytes,2,opt,name=reason,proto3" json:"reason,omitempty"`
+	Seconds       float64                `protobuf:"fixed64,3,opt,name=seconds,proto3" json:"seconds,omitempty"` // since the first refusal
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RefusedMount) Reset() {
+	*x = RefusedMount{}
+	mi := &file_everpage_v1_types_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RefusedMount) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RefusedMount) ProtoMessage() {}
+
+func (x *RefusedMount) ProtoReflect() protoreflect.Message {
+	mi := &file_everpage_v1_types_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RefusedMount.ProtoReflect.Descriptor instead.
+func (*RefusedMount) Descriptor() ([]byte, []int) {
+	return file_everpage_v1_types_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *RefusedMount) GetHolder() string {
+	if x != nil {
+		return x.Holder
+	}
+	return ""
+}
+
+func (x *RefusedMount) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
+}
+
+func (x *RefusedMount) GetSeconds() float64 {
+	if x != nil {
+		return x.Seconds
+	}
+	return 0
+}
+
 // UnusedSetting describes keys of a node's configuration file that have no effect on it, for one reason.
 type UnusedSetting struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -636,7 +705,7 @@ type UnusedSetting struct {
 
 func (x *UnusedSetting) Reset() {
 	*x = UnusedSetting{}
-	mi := &file_everpage_v1_types_proto_msgTypes[6]
+	mi := &file_everpage_v1_types_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -648,7 +717,7 @@ func (x *UnusedSetting) String() string {
 func (*UnusedSetting) ProtoMessage() {}
 
 func (x *UnusedSetting) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_types_proto_msgTypes[6]
+	mi := &file_everpage_v1_types_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -661,7 +730,7 @@ func (x *UnusedSetting) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnusedSetting.ProtoReflect.Descriptor instead.
 func (*UnusedSetting) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_types_proto_rawDescGZIP(), []int{6}
+	return file_everpage_v1_types_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *UnusedSetting) GetKeys() []string {
@@ -698,7 +767,7 @@ type Duty struct {
 
 func (x *Duty) Reset() {
 	*x = Duty{}
-	mi := &file_everpage_v1_types_proto_msgTypes[7]
+	mi := &file_everpage_v1_types_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -710,7 +779,7 @@ func (x *Duty) String() string {
 func (*Duty) ProtoMessage() {}
 
 func (x *Duty) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_types_proto_msgTypes[7]
+	mi := &file_everpage_v1_types_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -723,7 +792,7 @@ func (x *Duty) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Duty.ProtoReflect.Descriptor instead.
 func (*Duty) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_types_proto_rawDescGZIP(), []int{7}
+	return file_everpage_v1_types_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Duty) GetName() string {
@@ -769,7 +838,7 @@ type DutyFailure struct {
 
 func (x *DutyFailure) Reset() {
 	*x = DutyFailure{}
-	mi := &file_everpage_v1_types_proto_msgTypes[8]
+	mi := &file_everpage_v1_types_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -781,7 +850,7 @@ func (x *DutyFailure) String() string {
 func (*DutyFailure) ProtoMessage() {}
 
 func (x *DutyFailure) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_types_proto_msgTypes[8]
+	mi := &file_everpage_v1_types_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -794,7 +863,7 @@ func (x *DutyFailure) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DutyFailure.ProtoReflect.Descriptor instead.
 func (*DutyFailure) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_types_proto_rawDescGZIP(), []int{8}
+	return file_everpage_v1_types_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *DutyFailure) GetCheck() string {
@@ -857,7 +926,7 @@ type ReplicaLoss struct {
 
 func (x *ReplicaLoss) Reset() {
 	*x = ReplicaLoss{}
-	mi := &file_everpage_v1_types_proto_msgTypes[9]
+	mi := &file_everpage_v1_types_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -869,7 +938,7 @@ func (x *ReplicaLoss) String() string {
 func (*ReplicaLoss) ProtoMessage() {}
 
 func (x *ReplicaLoss) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_types_proto_msgTypes[9]
+	mi := &file_everpage_v1_types_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -882,7 +951,7 @@ func (x *ReplicaLoss) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplicaLoss.ProtoReflect.Descriptor instead.
 func (*ReplicaLoss) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_types_proto_rawDescGZIP(), []int{9}
+	return file_everpage_v1_types_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *ReplicaLoss) GetBranch() uint32 {
@@ -915,7 +984,7 @@ type StoreHealth struct {
 
 func (x *StoreHealth) Reset() {
 	*x = StoreHealth{}
-	mi := &file_everpage_v1_types_proto_msgTypes[10]
+	mi := &file_everpage_v1_types_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -927,7 +996,7 @@ func (x *StoreHealth) String() string {
 func (*StoreHealth) ProtoMessage() {}
 
 func (x *StoreHealth) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_types_proto_msgTypes[10]
+	mi := &file_everpage_v1_types_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -940,7 +1009,7 @@ func (x *StoreHealth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreHealth.ProtoReflect.Descriptor instead.
 func (*StoreHealth) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_types_proto_rawDescGZIP(), []int{10}
+	return file_everpage_v1_types_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *StoreHealth) GetStalls() []*BackupStall {
@@ -1006,7 +1075,7 @@ type BackupStall struct {
 
 func (x *BackupStall) Reset() {
 	*x = BackupStall{}
-	mi := &file_everpage_v1_types_proto_msgTypes[11]
+	mi := &file_everpage_v1_types_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1018,7 +1087,7 @@ func (x *BackupStall) String() string {
 func (*BackupStall) ProtoMessage() {}
 
 func (x *BackupStall) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_types_proto_msgTypes[11]
+	mi := &file_everpage_v1_types_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1031,7 +1100,7 @@ func (x *BackupStall) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupStall.ProtoReflect.Descriptor instead.
 func (*BackupStall) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_types_proto_rawDescGZIP(), []int{11}
+	return file_everpage_v1_types_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *BackupStall) GetStage() string {
@@ -1081,7 +1150,7 @@ type StoreProblem struct {
 
 func (x *StoreProblem) Reset() {
 	*x = StoreProblem{}
-	mi := &file_everpage_v1_types_proto_msgTypes[12]
+	mi := &file_everpage_v1_types_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1093,7 +1162,7 @@ func (x *StoreProblem) String() string {
 func (*StoreProblem) ProtoMessage() {}
 
 func (x *StoreProblem) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_types_proto_msgTypes[12]
+	mi := &file_everpage_v1_types_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1106,7 +1175,7 @@ func (x *StoreProblem) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreProblem.ProtoReflect.Descriptor instead.
 func (*StoreProblem) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_types_proto_rawDescGZIP(), []int{12}
+	return file_everpage_v1_types_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *StoreProblem) GetWhat() string {
@@ -1144,7 +1213,7 @@ type SlotHealth struct {
 
 func (x *SlotHealth) Reset() {
 	*x = SlotHealth{}
-	mi := &file_everpage_v1_types_proto_msgTypes[13]
+	mi := &file_everpage_v1_types_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1156,7 +1225,7 @@ func (x *SlotHealth) String() string {
 func (*SlotHealth) ProtoMessage() {}
 
 func (x *SlotHealth) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_types_proto_msgTypes[13]
+	mi := &file_everpage_v1_types_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1169,7 +1238,7 @@ func (x *SlotHealth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SlotHealth.ProtoReflect.Descriptor instead.
 func (*SlotHealth) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_types_proto_rawDescGZIP(), []int{13}
+	return file_everpage_v1_types_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *SlotHealth) GetName() string {
@@ -1220,7 +1289,7 @@ type LocalHistory struct {
 
 func (x *LocalHistory) Reset() {
 	*x = LocalHistory{}
-	mi := &file_everpage_v1_types_proto_msgTypes[14]
+	mi := &file_everpage_v1_types_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1232,7 +1301,7 @@ func (x *LocalHistory) String() string {
 func (*LocalHistory) ProtoMessage() {}
 
 func (x *LocalHistory) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_types_proto_msgTypes[14]
+	mi := &file_everpage_v1_types_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1245,7 +1314,7 @@ func (x *LocalHistory) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LocalHistory.ProtoReflect.Descriptor instead.
 func (*LocalHistory) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_types_proto_rawDescGZIP(), []int{14}
+	return file_everpage_v1_types_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *LocalHistory) GetSeconds() uint64 {
@@ -1291,7 +1360,7 @@ type DiskBudget struct {
 
 func (x *DiskBudget) Reset() {
 	*x = DiskBudget{}
-	mi := &file_everpage_v1_types_proto_msgTypes[15]
+	mi := &file_everpage_v1_types_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1303,7 +1372,7 @@ func (x *DiskBudget) String() string {
 func (*DiskBudget) ProtoMessage() {}
 
 func (x *DiskBudget) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_types_proto_msgTypes[15]
+	mi := &file_everpage_v1_types_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1316,7 +1385,7 @@ func (x *DiskBudget) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiskBudget.ProtoReflect.Descriptor instead.
 func (*DiskBudget) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_types_proto_rawDescGZIP(), []int{15}
+	return file_everpage_v1_types_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *DiskBudget) GetBytes() uint64 {
@@ -1373,7 +1442,7 @@ type PageReads struct {
 
 func (x *PageReads) Reset() {
 	*x = PageReads{}
-	mi := &file_everpage_v1_types_proto_msgTypes[16]
+	mi := &file_everpage_v1_types_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1385,7 +1454,7 @@ func (x *PageReads) String() string {
 func (*PageReads) ProtoMessage() {}
 
 func (x *PageReads) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_types_proto_msgTypes[16]
+	mi := &file_everpage_v1_types_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1398,7 +1467,7 @@ func (x *PageReads) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PageReads.ProtoReflect.Descriptor instead.
 func (*PageReads) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_types_proto_rawDescGZIP(), []int{16}
+	return file_everpage_v1_types_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *PageReads) GetPages() uint64 {
@@ -1463,7 +1532,7 @@ const file_everpage_v1_types_proto_rawDesc = "" +
 	"gone_bytes\x18\x05 \x01(\x04R\tgoneBytes\x12\x16\n" +
 	"\x06passes\x18\x06 \x01(\x04R\x06passes\x12(\n" +
 	"\x10total_gone_bytes\x18\a \x01(\x04R\x0etotalGoneBytes\x12\x14\n" +
-	"\x05error\x18\b \x01(\tR\x05error\"\xba\x04\n" +
+	"\x05error\x18\b \x01(\tR\x05error\"\xfc\x04\n" +
 	"\n" +
 	"NodeHealth\x12\x19\n" +
 	"\bclock_us\x18\x01 \x01(\x03R\aclockUs\x12\x1d\n" +
@@ -1483,8 +1552,13 @@ const file_everpage_v1_types_proto_rawDesc = "" +
 	" \x01(\v2\x18.everpage.v1.StoreHealthR\x05store\x12)\n" +
 	"\x06duties\x18\v \x03(\v2\x11.everpage.v1.DutyR\x06duties\x128\n" +
 	"\x15configuration_seconds\x18\f \x01(\x01H\x00R\x14configurationSeconds\x88\x01\x01\x12C\n" +
-	"\x0funused_settings\x18\r \x03(\v2\x1a.everpage.v1.UnusedSettingR\x0eunusedSettingsB\x18\n" +
-	"\x16_configuration_seconds\"S\n" +
+	"\x0funused_settings\x18\r \x03(\v2\x1a.everpage.v1.UnusedSettingR\x0eunusedSettings\x12@\n" +
+	"\x0erefused_mounts\x18\x0e \x03(\v2\x19.everpage.v1.RefusedMountR\rrefusedMountsB\x18\n" +
+	"\x16_configuration_seconds\"X\n" +
+	"\fRefusedMount\x12\x16\n" +
+	"\x06holder\x18\x01 \x01(\tR\x06holder\x12\x16\n" +
+	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x18\n" +
+	"\aseconds\x18\x03 \x01(\x01R\aseconds\"S\n" +
 	"\rUnusedSetting\x12\x12\n" +
 	"\x04keys\x18\x01 \x03(\tR\x04keys\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x16\n" +
@@ -1578,7 +1652,7 @@ func file_everpage_v1_types_proto_rawDescGZIP() []byte {
 }
 
 var file_everpage_v1_types_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_everpage_v1_types_proto_msgTypes = make([]protoimpl.MessageInfo, 17)
+var file_everpage_v1_types_proto_msgTypes = make([]protoimpl.MessageInfo, 18)
 var file_everpage_v1_types_proto_goTypes = []any{
 	(Code)(0),             // 0: everpage.v1.Code
 	(*RelFork)(nil),       // 1: everpage.v1.RelFork
@@ -1587,34 +1661,36 @@ var file_everpage_v1_types_proto_goTypes = []any{
 	(*Target)(nil),        // 4: everpage.v1.Target
 	(*Collecting)(nil),    // 5: everpage.v1.Collecting
 	(*NodeHealth)(nil),    // 6: everpage.v1.NodeHealth
-	(*UnusedSetting)(nil), // 7: everpage.v1.UnusedSetting
-	(*Duty)(nil),          // 8: everpage.v1.Duty
-	(*DutyFailure)(nil),   // 9: everpage.v1.DutyFailure
-	(*ReplicaLoss)(nil),   // 10: everpage.v1.ReplicaLoss
-	(*StoreHealth)(nil),   // 11: everpage.v1.StoreHealth
-	(*BackupStall)(nil),   // 12: everpage.v1.BackupStall
-	(*StoreProblem)(nil),  // 13: everpage.v1.StoreProblem
-	(*SlotHealth)(nil),    // 14: everpage.v1.SlotHealth
-	(*LocalHistory)(nil),  // 15: everpage.v1.LocalHistory
-	(*DiskBudget)(nil),    // 16: everpage.v1.DiskBudget
-	(*PageReads)(nil),     // 17: everpage.v1.PageReads
+	(*RefusedMount)(nil),  // 7: everpage.v1.RefusedMount
+	(*UnusedSetting)(nil), // 8: everpage.v1.UnusedSetting
+	(*Duty)(nil),          // 9: everpage.v1.Duty
+	(*DutyFailure)(nil),   // 10: everpage.v1.DutyFailure
+	(*ReplicaLoss)(nil),   // 11: everpage.v1.ReplicaLoss
+	(*StoreHealth)(nil),   // 12: everpage.v1.StoreHealth
+	(*BackupStall)(nil),   // 13: everpage.v1.BackupStall
+	(*StoreProblem)(nil),  // 14: everpage.v1.StoreProblem
+	(*SlotHealth)(nil),    // 15: everpage.v1.SlotHealth
+	(*LocalHistory)(nil),  // 16: everpage.v1.LocalHistory
+	(*DiskBudget)(nil),    // 17: everpage.v1.DiskBudget
+	(*PageReads)(nil),     // 18: everpage.v1.PageReads
 }
 var file_everpage_v1_types_proto_depIdxs = []int32{
 	0,  // 0: everpage.v1.Status.code:type_name -> everpage.v1.Code
-	14, // 1: everpage.v1.NodeHealth.slots:type_name -> everpage.v1.SlotHealth
-	11, // 2: everpage.v1.NodeHealth.store:type_name -> everpage.v1.StoreHealth
-	8,  // 3: everpage.v1.NodeHealth.duties:type_name -> everpage.v1.Duty
-	7,  // 4: everpage.v1.NodeHealth.unused_settings:type_name -> everpage.v1.UnusedSetting
-	9,  // 5: everpage.v1.Duty.failure:type_name -> everpage.v1.DutyFailure
-	10, // 6: everpage.v1.DutyFailure.losses:type_name -> everpage.v1.ReplicaLoss
-	12, // 7: everpage.v1.StoreHealth.stalls:type_name -> everpage.v1.BackupStall
-	13, // 8: everpage.v1.StoreHealth.problems:type_name -> everpage.v1.StoreProblem
-	13, // 9: everpage.v1.StoreHealth.exposed_secret:type_name -> everpage.v1.StoreProblem
-	10, // [10:10] is the sub-list for method output_type
-	10, // [10:10] is the sub-list for method input_type
-	10, // [10:10] is the sub-list for extension type_name
-	10, // [10:10] is the sub-list for extension extendee
-	0,  // [0:10] is the sub-list for field type_name
+	15, // 1: everpage.v1.NodeHealth.slots:type_name -> everpage.v1.SlotHealth
+	12, // 2: everpage.v1.NodeHealth.store:type_name -> everpage.v1.StoreHealth
+	9,  // 3: everpage.v1.NodeHealth.duties:type_name -> everpage.v1.Duty
+	8,  // 4: everpage.v1.NodeHealth.unused_settings:type_name -> everpage.v1.UnusedSetting
+	7,  // 5: everpage.v1.NodeHealth.refused_mounts:type_name -> everpage.v1.RefusedMount
+	10, // 6: everpage.v1.Duty.failure:type_name -> everpage.v1.DutyFailure
+	11, // 7: everpage.v1.DutyFailure.losses:type_name -> everpage.v1.ReplicaLoss
+	13, // 8: everpage.v1.StoreHealth.stalls:type_name -> everpage.v1.BackupStall
+	14, // 9: everpage.v1.StoreHealth.problems:type_name -> everpage.v1.StoreProblem
+	14, // 10: everpage.v1.StoreHealth.exposed_secret:type_name -> everpage.v1.StoreProblem
+	11, // [11:11] is the sub-list for method output_type
+	11, // [11:11] is the sub-list for method input_type
+	11, // [11:11] is the sub-list for extension type_name
+	11, // [11:11] is the sub-list for extension extendee
+	0,  // [0:11] is the sub-list for field type_name
 }
 
 func init() { file_everpage_v1_types_proto_init() }
@@ -1624,14 +1700,14 @@ func file_everpage_v1_types_proto_init() {
 	}
 	file_everpage_v1_types_proto_msgTypes[3].OneofWrappers = []any{}
 	file_everpage_v1_types_proto_msgTypes[5].OneofWrappers = []any{}
-	file_everpage_v1_types_proto_msgTypes[13].OneofWrappers = []any{}
+	file_everpage_v1_types_proto_msgTypes[14].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_everpage_v1_types_proto_rawDesc), len(file_everpage_v1_types_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   17,
+			NumMessages:   18,
 			NumExtensions: 0,
 			NumServices:   0,
 		},
