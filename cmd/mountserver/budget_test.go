@@ -35,7 +35,7 @@ func standbyBudget(replaying int, percent int64, last outcome) *budget {
 func TestWhoWaits(t *testing.T) {
 	type action func(*budget, <-chan struct{}) error
 	write := func(path string) action {
-		return func(b *budget, cancel <-chan struct{}) error { return b.Write(cancel, path, 1) }
+		return func(b *budget, cancel <-chan struct{}) error { return b.Write(cancel, path, pg.BlockSize) }
 	}
 	read := func(pid uint32) action {
 		return func(b *budget, cancel <-chan struct{}) error {
@@ -45,9 +45,12 @@ func TestWhoWaits(t *testing.T) {
 	}
 	manyPages := func(b *budget, _ <-chan struct{}) (err error) {
 		for range 10_000 {
-			err = errors.Join(err, b.Write(nil, "base/5/16384", 1))
+			err = errors.Join(err, b.Write(nil, "base/5/16384", pg.BlockSize))
 		}
 		return err
+	}
+	splitPage := func(b *budget, _ <-chan struct{}) error {
+		return errors.Join(b.Write(nil, "base/5/16384", 640), b.Write(nil, "base/5/16384", pg.BlockSize-640))
 	}
 	receive := write(walFile(1, 10))
 	for name, c := range map[string]struct {
@@ -69,6 +72,7 @@ func TestWhoWaits(t *testing.T) {
 		"WAL can be archived":              {read(archiverPID), 3, 120, stalled, 0, nil},
 		"a checkpoint can finish":          {write("global/pg_control"), 3, 120, stalled, 0, nil},
 		"pages wait for eviction":          {write("base/5/16384"), 3, 95, progressing, longestWriteDelay, nil},
+		"a split page waits once":          {splitPage, 3, 95, progressing, longestWriteDelay, nil},
 		"a shutdown can finish":            {manyPages, 3, 95, stalled, longestPageDelay + longestWriteDelay, nil},
 		"a login can finish":               {write("base/5/pg_internal.init.7"), 3, 95, stalled, 0, nil},
 		"nothing can be evicted":           {write("base/5/16384"), 3, 95, exhausted, 0, nil},

@@ -4,6 +4,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"everpage/wal/pg"
 )
 
 const (
@@ -57,9 +59,11 @@ func (p *pacer) pace(bytes int, ceiling int64) verdict {
 	return p.judge(room)
 }
 
-// writeDelay returns the delay of a write while so many bytes of pacedShare are left.
+// writeDelay returns the delay of a write while so many bytes of pacedShare are left. The parts of a split page
+// are written under one lock, and so share its delay.
 func writeDelay(bytes int, room, writers int64) time.Duration {
 	longest := longestWriteDelay * time.Duration(min(writers, mostWriters))
+	longest = longest * time.Duration(min(bytes, pg.BlockSize)) / pg.BlockSize
 	if room <= int64(bytes) {
 		return longest
 	}
