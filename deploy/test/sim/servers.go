@@ -24,7 +24,7 @@ type server struct {
 	conninfo string // with which it is attached
 	running  bool
 
-	followed atomic.Bool // a node has acknowledged it, or the cluster has said that it follows it
+	followed atomic.Bool // a node has acknowledged its own WAL, or the cluster has said that it follows it
 	impostor atomic.Bool // its timeline ID is not unique, so the ledger must not know its commits
 }
 

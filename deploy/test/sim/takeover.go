@@ -243,10 +243,12 @@ func (t *takeOver) newSuccessor(where placement) *server {
 	default:
 		s.w.failf("unknown address %q; see events.go", where)
 	}
-	options := simpg.Options{Flushed: func(node string, c *simpg.Commit) {
-		p.followed.Store(true)
-		s.ledger.acknowledge(node, c)
-	}}
+	options := simpg.Options{Flushed: s.ledger.acknowledge}
+	options.Reported = func(flushed pg.LSN) {
+		if flushed > t.restore.Fork() { // a node that only compares the WAL before the fork has not decided yet
+			p.followed.Store(true)
+		}
+	}
 	p.Server = t.restore.NewServer(p.ip+serverPort, t.timeline, datadir.InPlaceReason(t.restore.Fork())+t.purpose(), options)
 	return p
 }

@@ -72,7 +72,7 @@ func (r *Restore) NewServer(address string, timeline pg.TimelineID, reason strin
 	defer old.mu.Unlock()
 	s := &Server{
 		recording: old.recording, control: old.control, quorum: old.quorum, synchronous: old.synchronous,
-		address: address, onFlush: o.Flushed, slots: map[string]*slot{}, left: map[pg.TimelineID]Restore{},
+		address: address, onFlush: o.Flushed, onReport: o.Reported, slots: map[string]*slot{}, left: map[pg.TimelineID]Restore{},
 		wal: r.wal.clone(), oldest: segmentSize.Floor(r.wal.end), last: r.Last,
 	}
 	s.beginTimeline(timeline, reason)

@@ -26,6 +26,8 @@ type Options struct {
 	// Flushed, if set, is called when a standby reports that it has flushed a commit which it was sent, whether or not
 	// it is synchronous. A new stream may repeat commits. It must neither wait nor call the server's methods.
 	Flushed func(standby string, c *Commit)
+	// Reported, if set, is called with each flush position that a standby reports. The same restrictions apply.
+	Reported func(flushed pg.LSN)
 }
 
 const defaultSystemID = 7_000_000_000_000_000_001
@@ -35,6 +37,7 @@ type Server struct {
 	recording *Recording
 	address   string
 	onFlush   func(standby string, c *Commit)
+	onReport  func(flushed pg.LSN)
 
 	// mu guards the rest, and is never held during a read or write. Unexported methods need it unless they take it.
 	mu       sync.Mutex
@@ -64,7 +67,7 @@ type Server struct {
 // Start starts a server at step 0. The caller must stop it. Commit 0 lies at the end of a base backup, so it is readable
 // on a node that imports the server before it writes more WAL.
 func Start(r *Recording, network Network, address string, o Options) (*Server, error) {
-	s := &Server{recording: r, address: address, onFlush: o.Flushed, slots: map[string]*slot{}, control: r.Control}
+	s := &Server{recording: r, address: address, onFlush: o.Flushed, onReport: o.Reported, slots: map[string]*slot{}, control: r.Control}
 	s.left = map[pg.TimelineID]Restore{}
 	s.control.SystemID = cmp.Or(o.SystemID, defaultSystemID)
 	s.oldest = segmentEnd(r.Ends[0]) // beyond the LSNs of the pages of step 0

@@ -246,6 +246,9 @@ func (w *sender) status(flushed pg.LSN, replyRequested bool) error {
 		if w.slot != nil && flushed != 0 {
 			w.slot.restart = flushed
 		}
+		if w.server.onReport != nil {
+			w.server.onReport(flushed)
+		}
 		w.reportFlushed()
 		w.server.acknowledge()
 	})
