@@ -136,7 +136,7 @@ func (p *smallPrimary) replaceCrashed() {
 	p.collectBeyond(fork)
 
 	p.spare.powerOn()
-	old.restore("--remount")
+	old.restore("--remount", "--allow-replaced")
 	p.completeArchive(old.dir, fork)
 	predecessor := p.openServer(old.dir, 0, map[string]string{"archive_mode": "off", "autovacuum": "off"})
 	wantCommits(t, predecessor, commits)
