@@ -26,7 +26,7 @@ type FS struct {
 	tag         uint32      // see inodeNumber
 	passthrough bool        // is worth trying
 	synced      atomic.Bool // the server has synced a file
-	callers     callers
+	callers     *callers
 	served      sync.WaitGroup // the servers of all mount points, and the functions of Go
 
 	wanted  *period // ends when the data directory should be unmounted
@@ -71,7 +71,7 @@ func Mount(ctx context.Context, pages datadir.BlockReader, o Options) (*FS, erro
 	f := &FS{
 		dir: d, o: o, tag: tagOf(o.Label), passthrough: os.Geteuid() == 0 && o.Throttle == nil,
 		trees: new(treeSet), wanted: newPeriod(ctx), mounted: newPeriod(context.WithoutCancel(ctx)),
-		callers: callers{waiting: map[*caller]bool{}},
+		callers: &callers{waiting: map[*caller]bool{}},
 	}
 	if err := f.serveAll(); err != nil {
 		f.detach()
