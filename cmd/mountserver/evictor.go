@@ -39,6 +39,7 @@ type evictor struct {
 	unstored    unstoredGoal
 	unevictable int64      // as in situation
 	ranOut      exhaustion // zero after a move of the base
+	cededAt     pg.LSN     // see cedeIfStuck
 
 	failing  streak // passes that have failed
 	troubled streak // passes that have failed, or ended above the limit
@@ -72,6 +73,7 @@ func (e *evictor) run(ctx context.Context) {
 	for ctx.Err() == nil {
 		reserveErr := e.keepReserve()
 		outcome, err := e.pass(ctx)
+		e.cedeIfStuck(outcome, err)
 		err = cmp.Or(err, reserveErr)
 		e.budget.passed(outcome)
 		e.reporter.setDelay(e.delayOf(outcome, err))
@@ -88,10 +90,23 @@ func (e *evictor) keepReserve() error {
 	if pageapi.MountRole(e.Origin.Registration.Role) == pageapi.MountBranch {
 		return nil
 	}
-	if err := e.dir.Reserve(min(e.budget.limit.Load()/100*reserveShare, maxReserve)); err != nil {
+	bytes := min(e.budget.limit.Load()/100*reserveShare, maxReserve)
+	if e.cededAt == e.dir.Base().LSN {
+		bytes /= 2
+	}
+	if err := e.dir.Reserve(bytes); err != nil {
 		return fmt.Errorf("could not reserve disk space for eviction: %w", err)
 	}
 	return nil
+}
+
+// cedeIfStuck is given the result of a pass. If only the server can free space or send the nodes its WAL, but has stopped, it
+// gets half of the reserve to start with, until the base moves again.
+func (e *evictor) cedeIfStuck(result outcome, err error) {
+	needsServer := result == exhausted || errors.Is(err, errNodesBehind)
+	if needsServer && !e.has("postmaster.pid") {
+		e.cededAt = e.dir.Base().LSN
+	}
 }
 
 // awaitWork returns when the next pass is due.

@@ -1,6 +1,8 @@
 package mountserver
 
 import (
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 
@@ -40,4 +42,29 @@ func TestExcessNamesTheLargestKindOfSpace(t *testing.T) {
 			t.Errorf("%s: %v", path, err)
 		}
 	}
+}
+
+func TestStoppedServerGetsHalfOfTheReserve(t *testing.T) {
+	e := newEvictor(t, fakeNode{}, pageapi.MountStandby)
+	e.budget.resize(100 << 20)
+	wantReserve := func(when string, want int64) {
+		t.Helper()
+		must(t, e.keepReserve())
+		info, err := os.Stat(filepath.Join(e.Overlay, ".everpage", "reserve"))
+		must(t, err)
+		if info.Size() != want {
+			t.Errorf("%s, the reserve has %d bytes, want %d", when, info.Size(), want)
+		}
+	}
+	const whole = reserveShare << 20
+	e.cedeIfStuck(stalled, errStoreBehind)
+	wantReserve("while the store is behind", whole)
+	e.cedeIfStuck(stalled, errNodesBehind)
+	wantReserve("while the nodes lack the server's WAL", whole/2)
+	writeZeros(t, e, "postmaster.pid", 1)
+	e.cedeIfStuck(stalled, errNodesBehind)
+	wantReserve("while the server starts", whole/2)
+	must(t, e.advance(t.Context(), endOf(1)))
+	e.cedeIfStuck(exhausted, nil)
+	wantReserve("after a move", whole)
 }
