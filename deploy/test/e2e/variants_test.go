@@ -33,11 +33,11 @@ var (
 	constantEviction = []nodetest.Edit{
 		{File: "cmd/mountserver/budget.go", Pattern: `(evictDownTo +=) \d+`, Replacement: "$1 0"},
 		{File: "cmd/mountserver/budget.go", Pattern: `(evictAbove +=) \d+`, Replacement: "$1 0"},
-		{File: "cmd/mountserver/evictor.go", Pattern: ` && e.needsLastWrite\(\) \{`, Replacement: " {"},
+		{File: "cmd/mountserver/decide.go", Pattern: `s.mayMoveOn\(\) && s.lastWritePays\(\):`, Replacement: "!s.moveFailed:"},
 		{File: "cmd/mountserver/evictor.go", Pattern: `e.dir.EvictCold,`, Replacement: "e.dir.Evict,"},
-		{File: "cmd/mountserver/evictor.go", Pattern: `(evictAgainAfter +=) .*`, Replacement: "$1 0"},
+		{File: "cmd/mountserver/decide.go", Pattern: `(evictAgainAfter +=) .*`, Replacement: "$1 0"},
 		{File: "cmd/mountserver/evictor.go", Pattern: `(idlePassEvery +=) .*`, Replacement: "$1 passEvery"},
-		{File: "cmd/mountserver/evictor.go", Pattern: `e.freed \+= freed`, Replacement: `${0}; println("swept", e.dir.Base().LSN, freed/pg.BlockSize)`},
+		{File: "cmd/mountserver/evictor.go", Pattern: `p.freed \+= freed`, Replacement: `${0}; println("swept", e.dir.Base().LSN, freed/pg.BlockSize)`},
 		{File: "pageapi/overlay/remote.go", Pattern: `return d.applyDifferences\(`, Replacement: `println("rebuilt", d.Base().LSN, r.n); ${0}`},
 		{File: "cmd/clone/config.go", Pattern: `("shared_buffers"), "128MB"`, Replacement: `$1, "1MB"`},
 	}
