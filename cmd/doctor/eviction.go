@@ -141,6 +141,23 @@ func (m mount) sizeFaults() []Fault {
 	return []Fault{f}
 }
 
+// diskFaults reports a disk that others have filled so far that it would be full before eviction takes hot pages.
+func (m mount) diskFaults() []Fault {
+	r := m.Report
+	if r.GetUsage() == nil || m.isClone || r.UsedBytes+r.Usage.FreeBytes >= r.LimitBytes/100*80 {
+		return nil
+	}
+	f := Fault{
+		Fault: "the disk of " + m.name + " cannot hold its limit", warning: true,
+		Cause: fmt.Sprintf("it uses %s of %s, but only %s are free", pg.PrettySize(r.UsedBytes), pg.PrettySize(r.LimitBytes), pg.PrettySize(r.Usage.FreeBytes)),
+		Cure:  "free space on its file system, or enlarge that; or lower the limit on its machine: " + m.remount + " --disk SIZE",
+	}
+	if r.Usage.FreeBytes <= r.LimitBytes/100*5 {
+		f.Fault, f.warning = "the disk of "+m.name+" is full", false
+	}
+	return []Fault{f}
+}
+
 // roomForWAL returns how much WAL fits on the primary's disk. Only a mount with a limit reports that.
 func roomForWAL(r *Report) (room int64, known bool) {
 	for _, m := range mountsOf(r) {

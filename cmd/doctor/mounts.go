@@ -190,6 +190,7 @@ func (m mount) faults() (list []Fault) {
 	default:
 		list = append(list, m.sizeFaults()...)
 	}
+	list = append(list, m.diskFaults()...)
 	if role == "primary" && !m.Report.KeepsLimit {
 		list = append(list, Fault{
 			Fault: name + " depends on the nodes", warning: true,

@@ -89,3 +89,15 @@ func TestRefusedMountIsAFaultUnlessItsOriginalReports(t *testing.T) {
 		}
 	}
 }
+
+func TestDiskThatOthersHaveFilled(t *testing.T) {
+	for free, want := range map[int64]string{6000: "", 2000: "cannot hold its limit", 400: "is full"} {
+		report := &pb.MountReport{Role: "primary", KeepsLimit: true, UsedBytes: 5000, LimitBytes: 10000, Usage: &pb.MountUsage{FreeBytes: free}}
+		found := newMount(&pb.LeaseStatus{Mount: &pb.MountStatus{Report: report}}, &Report{}).faults()
+		if (len(found) == 0) != (want == "") {
+			t.Errorf("with %d bytes free: found %+v", free, found)
+		} else if want != "" && (!strings.HasSuffix(found[0].Fault, want) || found[0].warning == (want == "is full")) {
+			t.Errorf("with %d bytes free: found %+v, want %q", free, found[0], want)
+		}
+	}
+}
