@@ -61,9 +61,9 @@ type MountCheckpoint struct {
 
 // MountReceipt is the answer to a report.
 type MountReceipt struct {
-	// Held says that the lease stays at an earlier position until the nodes have received a checkpoint of this
-	// directory. The pages at Pos and Next are retained all the same.
-	Held bool
+	// Unconfirmed says that the lease stays where it is until the nodes have received a checkpoint of this directory.
+	// The pages at Pos and Next are retained all the same.
+	Unconfirmed bool
 }
 
 // MountUsage describes the disk space and the reads of a mount with a size limit.
@@ -146,7 +146,7 @@ func (c *Client) SendMountReport(ctx context.Context, m Mount) (MountReceipt, er
 	case resp.KeepsLimit != m.KeepsLimit:
 		return MountReceipt{}, errLimitIgnored
 	}
-	return MountReceipt{Held: resp.Held}, nil
+	return MountReceipt{Unconfirmed: resp.Unconfirmed}, nil
 }
 
 // IsMountRefusal reports whether the nodes have received a report of a mount, and would not record it.
@@ -178,13 +178,13 @@ func (c *Client) ReleaseMount(ctx context.Context, m Mount) error {
 	return err
 }
 
-// ReleaseUnmounted is [Client.ReleaseMount] for a directory on which no server runs. If the nodes stream the primary
-// that the lease belongs to, this directory is a copy, and the lease stays.
-func (c *Client) ReleaseUnmounted(ctx context.Context, m Mount) error {
-	_, err := c.callForMount(ctx, m, func(ctx context.Context, admin pb.AdminServiceClient) (*pb.MountResponse, error) {
-		return admin.ReleaseMount(ctx, &pb.ReleaseMountRequest{Id: m.ID, Unmounted: true})
+// ReleasePossibleCopy is [Client.ReleaseMount] for a directory that may be a copy of another one. If the lease is that of
+// the small primary that the nodes follow, it stays, and its number is returned.
+func (c *Client) ReleasePossibleCopy(ctx context.Context, m Mount) (kept uint64, _ error) {
+	resp, err := c.callForMount(ctx, m, func(ctx context.Context, admin pb.AdminServiceClient) (*pb.MountResponse, error) {
+		return admin.ReleaseMount(ctx, &pb.ReleaseMountRequest{Id: m.ID, MayBeCopy: true})
 	})
-	return err
+	return resp.GetKeptLease(), err
 }
 
 // AwaitMountStored waits until a recovery from the object store would have the last reported position of a mount

@@ -11,6 +11,7 @@ import (
 	"strconv"
 	"strings"
 
+	"everpage/cmd/internal/hint"
 	"everpage/pageapi"
 	"everpage/pageapi/datadir"
 	"everpage/pageapi/overlay"
@@ -31,12 +32,23 @@ type MountStatus struct {
 	LimitBytes  int64  `json:"limit_bytes,omitempty"` // that is in force; 0 also from a mount of release 0.6
 	Problem     string `json:"problem,omitempty"`
 	Released    bool   `json:"released,omitempty"` // the cluster no longer retains its pages
-	Refused     bool   `json:"refused,omitempty"`  // the cluster refuses its reports, as those of a copy of the primary
+
+	Recognition Recognition `json:"recognition,omitempty"`
 
 	UsedBytes          int64            `json:"used_bytes,omitempty"`  // only with a limit
 	CacheBytes         int64            `json:"cache_bytes,omitempty"` // the part of that which holds remote pages
 	RemoteByTablespace map[pg.Oid]int64 `json:"remote_by_tablespace,omitempty"`
 }
+
+// Recognition says whether a mount that keeps its limit may be a copy of another directory, whose lease it would share.
+type Recognition string
+
+// The states of recognition.
+const (
+	Original    Recognition = ""            // no server had run on it when it was mounted, or the nodes have confirmed it since
+	Unconfirmed Recognition = "unconfirmed" // it is the primary after a reboot, or a copy
+	Refused     Recognition = "refused"     // the nodes refuse its reports
+)
 
 const mountStatusFile = "mount.json"
 
@@ -96,19 +108,26 @@ func (c *Clone) unregister(ctx context.Context, client *pageapi.Client) {
 	_ = client.ReleaseMount(ctx, c.registration())
 }
 
-// isCopy reports whether the lease with the mount's ID may be that of another directory.
-func (k *keeper) isCopy() bool { return k.clone.KeepsLimit && k.home.mountStatus(k.name).Refused }
-
-// releaseMount ends the registration of a mount whose process has exited.
+// releaseMount ends the registration of a mount whose process has exited, unless that may belong to another directory.
 func (k *keeper) releaseMount(ctx context.Context) error {
-	if k.clone.MountID == "" || k.home.mountStatus(k.name).Released || k.isCopy() {
+	status := k.home.mountStatus(k.name)
+	if k.clone.MountID == "" || status.Released || status.Recognition == Refused {
 		return nil
 	}
-	err := k.withPages(ctx, func(ctx context.Context, client *pageapi.Client) error {
-		return client.ReleaseUnmounted(ctx, k.clone.registration())
+	var kept uint64
+	err := k.withPages(ctx, func(ctx context.Context, client *pageapi.Client) (err error) {
+		if status.Recognition == Original {
+			return client.ReleaseMount(ctx, k.clone.registration())
+		}
+		kept, err = client.ReleasePossibleCopy(ctx, k.clone.registration())
+		return err
 	})
 	if err != nil {
 		return fmt.Errorf(`could not release its pages in the cluster (%w); "everpage doctor" will show how to end the lease`, err)
+	}
+	if kept != 0 {
+		return errors.New("its pages stay retained, because the nodes cannot tell it from a copy of their primary; if it is none, run: " +
+			hint.For(k.clone.named(), fmt.Sprintf("everpage retention end-lease %d --force", kept)))
 	}
 	return MountStatus{Released: true}.Write(k.home.data(k.name))
 }

@@ -193,13 +193,13 @@ func (k *keeper) endRestore(ctx context.Context) error {
 // abandonedPrimaryNotes says how to go on without a small primary. Giving it up is not refused: the nodes have the database,
 // and its disk may be needed for the successor.
 func (k *keeper) abandonedPrimaryNotes(ctx context.Context) []string {
-	if !k.clone.KeepsLimit || k.isCopy() || k.home.checkNotFollowed(k.name) == nil {
+	if !k.clone.KeepsLimit || k.home.mountStatus(k.name).Recognition == Refused || k.home.checkNotFollowed(k.name) == nil {
 		return nil
 	}
 	if k.home.isReplaced(ctx, k.clone) {
 		return nil
 	}
-	return []string{"this was a primary, and any commit that the nodes have not received is only in its pg_wal; if it has no successor yet, run: " +
+	return []string{"this was a primary, and any commit that the nodes have not received is only in its pg_wal; if it is no copy and has no successor yet, run: " +
 		hint.For(k.clone.named(), "everpage restore NEWDIR --in-place --take-over --mount --disk SIZE")}
 }
 

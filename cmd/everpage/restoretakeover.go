@@ -237,7 +237,7 @@ func (f *fence) confirm(ctx context.Context) error {
 // stopStep is the first step after a take-over.
 func (t *takenOver) stopStep() restoreStep {
 	if t.Clean {
-		return restoreStep{Text: "the old primary was shut down cleanly, and nothing is lost; it is fenced, so leave it stopped"}
+		return restoreStep{Text: "the old primary was shut down cleanly, and nothing is lost of what it wrote to its WAL; it is fenced, so leave it stopped"}
 	}
 	if t.PrimaryAnswers {
 		return restoreStep{Text: "the old primary is fenced, but still running; stop it now, in immediate mode, so that no waiting commit returns"}

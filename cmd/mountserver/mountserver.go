@@ -53,6 +53,7 @@ type server struct {
 	budget   *budget   // nil unless the mount was created with a limit
 	reporter *reporter // nil unless the mount is registered
 	observed observed
+	isNew    bool // no server had run on it when it was mounted
 }
 
 // Run mounts an overlay and serves it until it is unmounted. The end of ctx unmounts it. The process must exit afterwards.
@@ -89,6 +90,7 @@ func Run(ctx context.Context, o Options) error {
 		threads.TuneMount()
 	}
 	s := &server{Options: o, dir: fs.Dir(), nodes: nodes, budget: limit}
+	s.isNew = !s.has("postmaster.opts")
 	if limit != nil {
 		s.followServer(s.observe())
 		limit.watch(s.dir)

@@ -46,10 +46,11 @@ type reporter struct {
 	delay        pageapi.EvictionDelay
 	problem      error
 	refusal      error // of the last report that the cluster has answered
+	confirmed    bool  // the directory is known not to be a copy
 }
 
 func newReporter(s *server) *reporter {
-	return &reporter{server: s, urgent: make(chan struct{}, 1), remote: s.dir.TotalBytes()}
+	return &reporter{server: s, urgent: make(chan struct{}, 1), remote: s.dir.TotalBytes(), confirmed: s.isNew}
 }
 
 // setProblem records a lasting failure, or with nil its end. The reporter may be nil.
@@ -101,11 +102,24 @@ func (r *reporter) isRefused() bool {
 	return r.refusal != nil
 }
 
-// isCopy reports whether the lease with the mount's ID may be that of another directory.
-func (r *reporter) isCopy() bool { return r.server.Origin.Registration.KeepsLimit && r.isRefused() }
+// recognition says whether the lease with the mount's ID may be that of another directory.
+func (r *reporter) recognition() clone.Recognition {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	switch {
+	case !r.server.Origin.Registration.KeepsLimit:
+		return clone.Original
+	case r.refusal != nil:
+		return clone.Refused
+	case !r.confirmed:
+		return clone.Unconfirmed
+	}
+	return clone.Original
+}
 
 // noteAnswer records the outcome of a report, and tells the supervisor if that has changed.
-func (r *reporter) noteAnswer(err error) {
+func (r *reporter) noteAnswer(receipt pageapi.MountReceipt, err error) {
+	before := r.recognition()
 	superseded := errors.Is(err, pageapi.ErrMountSuperseded)
 	changed := r.superseded.Swap(superseded) != superseded
 	var refusal error
@@ -116,10 +130,10 @@ func (r *reporter) noteAnswer(err error) {
 		return
 	}
 	r.mu.Lock()
-	changed = changed || (r.refusal == nil) != (refusal == nil)
 	r.refusal = refusal
+	r.confirmed = r.confirmed || (err == nil && !receipt.Unconfirmed)
 	r.mu.Unlock()
-	if changed {
+	if changed || r.recognition() != before {
 		r.writeStatus(false)
 	}
 }
@@ -213,12 +227,12 @@ func (r *reporter) writeStatus(released bool) {
 	defer r.writing.Unlock()
 	m := r.describe()
 	status := clone.MountStatus{RemoteBytes: m.RemoteBytes, TotalBytes: m.TotalBytes, LimitBytes: m.LimitBytes, Problem: m.Problem, Released: released}
+	status.Recognition = r.recognition()
 	if r.superseded.Load() {
 		status.Problem = pageapi.ErrMountSuperseded.Error() + ", so its pages are no longer retained"
 	}
 	r.mu.Lock()
 	if r.refusal != nil {
-		status.Refused = true
 		status.Problem = "the nodes refuse its reports: " + r.refusal.Error()
 	}
 	if m.LimitBytes > 0 { // a change of the limit is checked against these
@@ -263,7 +277,7 @@ func (r *reporter) sendLocked(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), requestTimeout)
 	defer cancel()
 	receipt, err := r.server.Client.SendMountReport(ctx, m)
-	r.noteAnswer(err)
+	r.noteAnswer(receipt, err)
 	if err != nil {
 		if m.Next != r.sent.Next { // the base does not move there, and it may be why the report was refused
 			r.next = r.sent.Next
@@ -272,7 +286,8 @@ func (r *reporter) sendLocked(ctx context.Context) error {
 		return err
 	}
 	r.sent, r.sentAt = m, time.Now()
-	if receipt.Held && m.Checkpoint.Own { // the node may not have ingested it yet
+	isRecent := time.Since(time.Unix(m.Checkpoint.Time, 0)) < reportIdleEvery
+	if receipt.Unconfirmed && m.Checkpoint.Own && m.Role == pageapi.MountPrimary && isRecent { // the node may not have ingested it yet
 		r.outdated.Store(true)
 	}
 	return nil
@@ -283,7 +298,7 @@ func (r *reporter) release(ctx context.Context) {
 	r.setProblem(nil)
 	r.measure()
 	r.writeStatus(false)
-	if r.isCopy() {
+	if r.recognition() == clone.Refused {
 		r.writeStatus(true)
 		return
 	}

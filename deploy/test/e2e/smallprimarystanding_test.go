@@ -147,6 +147,26 @@ func TestCopyOfASmallPrimaryCannotMoveItsLease_Slow(t *testing.T) {
 	s.awaitLeaseMoves()
 }
 
+func TestCopyOfAStoppedPrimaryIsGivenUp_Slow(t *testing.T) {
+	t.Parallel()
+	s := newSmallSuccession(t, everpage)
+	lease := s.awaitLeaseMoves()
+	noError(t, s.primary.Stop(withPatience(t), pgtest.Fast))
+	s.snapshot("first", "copy")
+	output(t, s.node, s.restore("copy", "--remount")...)
+	noError(t, s.start("copy", 0).Stop(withPatience(t), pgtest.Fast))
+	wantText(t, output(t, s.node, s.restore("copy", "--unmount", "--force")...), fmt.Sprintf("end-lease %d --force", lease.Lease))
+	noError(t, os.RemoveAll(clone.OverlayOf(s.dir("copy"))))
+	after := awaitLease(t, s.node, s.dir("first"), "the status is known", func(*pb.LeaseStatus) bool { return true })
+	if after.GetLease() != lease.Lease {
+		t.Fatalf("lease %d has become %v", lease.Lease, after)
+	}
+
+	s.unmount("first")
+	noError(t, os.RemoveAll(clone.OverlayOf(s.dir("first"))))
+	awaitLease(t, s.node, s.dir("first"), "the primary itself releases its pages", isReleased)
+}
+
 // After a reboot with a full disk, eviction must work before any server has started.
 func TestRebootedPrimaryMovesItsBaseWithoutACheckpoint_Slow(t *testing.T) {
 	t.Parallel()

@@ -10,7 +10,6 @@ import (
 	"everpage/chunk/ingest"
 	"everpage/cluster/command"
 	"everpage/cluster/fsm"
-	"everpage/cmd/node/internal/follow"
 	"everpage/cmd/node/internal/succession"
 	"everpage/pageapi"
 	pb "everpage/pageapi/pagepb/everpage/v1"
@@ -23,27 +22,26 @@ import (
 // report of a known copy. After a reboot, the primary cannot be told from one until its first checkpoint, but it may have
 // to evict pages before that. Its lease is then held where it is, with the history after it, and pins the mount's
 // position as the next one.
-func (n *Services) screenReport(s *fsm.State, c *command.PutMount, last *pb.MountCheckpoint) (held bool, _ error) {
+func (n *Services) screenReport(s *fsm.State, c *command.PutMount, last *pb.MountCheckpoint) (unconfirmed bool, _ error) {
 	l := fsm.FindMount(s, c.ID)
 	if last == nil || l == nil || !l.Mount.KeepsLimit {
-		return false, nil
+		return last != nil, nil
 	}
 	if c.Role != command.MountPrimary {
 		if fsm.OnFollowedTimeline(s, l.Mount.Mount, l.Branch) {
 			return false, notFollowedError("it is a " + c.Role + ", and no other server has become the primary")
 		}
-		return false, nil
+		return true, nil
 	}
 	followed, err := n.recognize(s, c, last)
 	if err != nil {
 		return false, notFollowedError(err.Error())
 	}
-	if followed || c.At.LSN <= l.LSN {
-		return false, nil
+	if !followed && c.At.LSN > l.LSN {
+		c.Next = cmp.Or(c.Next, c.At)
+		c.At = l.Position()
 	}
-	c.Next = cmp.Or(c.Next, c.At)
-	c.At = l.Position()
-	return true, nil
+	return !followed, nil
 }
 
 func notFollowedError(why string) error {
@@ -64,13 +62,6 @@ func (n *Services) recognize(s *fsm.State, c *command.PutMount, last *pb.MountCh
 	}
 	main := succession.Ingested{End: progress.Readable, Last: succession.Checkpoint{LSN: state.CheckPoint, Time: state.CheckPointTime}}
 	return succession.Recognize(d, main)
-}
-
-// isStreamed reports whether this node receives WAL from the small primary that has a lease.
-func (n *Services) isStreamed(s *fsm.State, l *fsm.Lease) bool {
-	status := n.follow.Status()
-	direct := status.State == follow.StateStreaming && status.Message == "" && status.Kind == pg.KindPrimary
-	return direct && l.Mount.KeepsLimit && fsm.OnFollowedTimeline(s, l.Mount.Mount, l.Branch)
 }
 
 // A mount repeats a refused report every few seconds. A single one may merely have been overtaken by events.

@@ -28,31 +28,32 @@ func (a *admin) ReportMount(ctx context.Context, req *pb.ReportMountRequest) (*p
 		return nil, pageapi.StatusError(err)
 	}
 	c.Owner = ownerOf(pageapi.Caller(ctx))
-	held, err := a.recordReport(ctx, c, req.Checkpoint)
+	unconfirmed, err := a.recordReport(ctx, c, req.Checkpoint)
 	if pageapi.IsMountRefusal(err) {
 		a.n.refusals.add(c, err)
 	}
 	if err != nil {
 		return nil, pageapi.StatusError(err)
 	}
-	return &pb.MountResponse{KeepsLimit: c.KeepsLimit, Held: held, Superseded: fsm.HandedOver(a.n.cluster.State(), c.Mount, c.At.Branch)}, nil
+	superseded := fsm.HandedOver(a.n.cluster.State(), c.Mount, c.At.Branch)
+	return &pb.MountResponse{KeepsLimit: c.KeepsLimit, Unconfirmed: unconfirmed, Superseded: superseded}, nil
 }
 
-// recordReport creates or updates a lease. See screenReport for held.
-func (a *admin) recordReport(ctx context.Context, c *command.PutMount, last *pb.MountCheckpoint) (held bool, err error) {
+// recordReport creates or updates a lease. See screenReport for unconfirmed.
+func (a *admin) recordReport(ctx context.Context, c *command.PutMount, last *pb.MountCheckpoint) (unconfirmed bool, err error) {
 	if needsAdmission(a.n.cluster.State(), c) {
 		if err := a.admitMount(ctx, c); err != nil {
 			return false, err
 		}
 	}
 	s := a.n.cluster.State()
-	held, err = a.n.screenReport(s, c, last)
+	unconfirmed, err = a.n.screenReport(s, c, last)
 	if err != nil {
 		return false, err
 	}
 	fitFormat(&c.Mount, s.Format)
 	_, err = a.n.cluster.Propose(ctx, c)
-	return held, leaseError(err)
+	return unconfirmed, leaseError(err)
 }
 
 // needsAdmission reports whether a report creates a lease, or makes a mount keep its limit.
@@ -148,8 +149,11 @@ func (a *admin) ReleaseMount(ctx context.Context, req *pb.ReleaseMountRequest) (
 	if req.Lease != 0 {
 		l = s.Lease(req.Lease)
 	}
-	if l == nil || (req.Unmounted && a.n.isStreamed(s, l)) { // the latter lease is that of the caller's original
+	if l == nil {
 		return &pb.MountResponse{}, nil
+	}
+	if req.MayBeCopy && l.Mount.KeepsLimit && fsm.OnFollowedTimeline(s, l.Mount.Mount, l.Branch) {
+		return &pb.MountResponse{KeptLease: l.Number}, nil
 	}
 	if req.Lease != 0 {
 		if _, _, err := allowed(pageapi.Caller(ctx), l, 0, false); err != nil {

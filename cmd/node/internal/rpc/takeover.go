@@ -141,7 +141,8 @@ func undeliveredError(s *cluster.State, old fsm.Lease, end pg.LSN) error {
 	if earlier := s.TakeOvers.Pending.ID; earlier != "" {
 		steps = `run "everpage history give-back ` + earlier + `", then ` + steps
 	}
-	return fmt.Errorf("%s was shut down at %s, but the nodes have its WAL only up to %s; to deliver the rest, %s", old.Holder, old.Mount.Shutdown, end, steps)
+	return fmt.Errorf("%s was shut down at %s, but the nodes have its WAL only up to %s; to deliver the rest, %s "+
+		"(if its disk was set back to a snapshot, they cannot take that WAL, and have confirmed none of its commits)", old.Holder, old.Mount.Shutdown, end, steps)
 }
 
 // checkTakeOver refuses a take-over that could lose commits without a target, or hold up a primary during a full copy.

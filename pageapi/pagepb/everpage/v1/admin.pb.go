@@ -2325,8 +2325,8 @@ func (x *MountStanding) GetReplaced() bool {
 type ReleaseMountRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Id            string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
-	Lease         uint64                 `protobuf:"varint,2,opt,name=lease,proto3" json:"lease,omitempty"`         // in place of id: any lease, which its owner or an admin ends by force
-	Unmounted     bool                   `protobuf:"varint,3,opt,name=unmounted,proto3" json:"unmounted,omitempty"` // with id: no server runs on the caller's directory
+	Lease         uint64                 `protobuf:"varint,2,opt,name=lease,proto3" json:"lease,omitempty"`                            // in place of id: any lease, which its owner or an admin ends by force
+	MayBeCopy     bool                   `protobuf:"varint,3,opt,name=may_be_copy,json=mayBeCopy,proto3" json:"may_be_copy,omitempty"` // with id: the lease stays if it is that of the small primary that the nodes follow
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2375,9 +2375,9 @@ func (x *ReleaseMountRequest) GetLease() uint64 {
 	return 0
 }
 
-func (x *ReleaseMountRequest) GetUnmounted() bool {
+func (x *ReleaseMountRequest) GetMayBeCopy() bool {
 	if x != nil {
-		return x.Unmounted
+		return x.MayBeCopy
 	}
 	return false
 }
@@ -2457,7 +2457,8 @@ type MountResponse struct {
 	Superseded    bool                   `protobuf:"varint,3,opt,name=superseded,proto3" json:"superseded,omitempty"`                   // from ReportMount: a successor has all of its WAL, so it has no lease
 	NextLsn       uint64                 `protobuf:"varint,4,opt,name=next_lsn,json=nextLsn,proto3" json:"next_lsn,omitempty"`          // from CheckMount: that of the request, which earlier releases ignore
 	KeepsLimit    bool                   `protobuf:"varint,5,opt,name=keeps_limit,json=keepsLimit,proto3" json:"keeps_limit,omitempty"` // from ReportMount: that of the request, which earlier releases ignore
-	Held          bool                   `protobuf:"varint,6,opt,name=held,proto3" json:"held,omitempty"`                               // from ReportMount: the lease has not moved to lsn, but pins that as well
+	Unconfirmed   bool                   `protobuf:"varint,6,opt,name=unconfirmed,proto3" json:"unconfirmed,omitempty"`                 // from ReportMount: the nodes cannot tell yet whether they follow this directory, or a copy of it
+	KeptLease     uint64                 `protobuf:"varint,7,opt,name=kept_lease,json=keptLease,proto3" json:"kept_lease,omitempty"`    // from ReleaseMount with may_be_copy
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2527,11 +2528,18 @@ func (x *MountResponse) GetKeepsLimit() bool {
 	return false
 }
 
-func (x *MountResponse) GetHeld() bool {
+func (x *MountResponse) GetUnconfirmed() bool {
 	if x != nil {
-		return x.Held
+		return x.Unconfirmed
 	}
 	return false
+}
+
+func (x *MountResponse) GetKeptLease() uint64 {
+	if x != nil {
+		return x.KeptLease
+	}
+	return 0
 }
 
 type PutFreeSpaceRequest struct {
@@ -7414,16 +7422,16 @@ const file_everpage_v1_admin_proto_rawDesc = "" +
 	"\x05known\x18\x06 \x01(\v2\x1a.everpage.v1.MountStandingR\x05known\"H\n" +
 	"\rMountStanding\x12\x1b\n" +
 	"\ttake_over\x18\x01 \x01(\tR\btakeOver\x12\x1a\n" +
-	"\breplaced\x18\x02 \x01(\bR\breplaced\"Y\n" +
+	"\breplaced\x18\x02 \x01(\bR\breplaced\"[\n" +
 	"\x13ReleaseMountRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x14\n" +
-	"\x05lease\x18\x02 \x01(\x04R\x05lease\x12\x1c\n" +
-	"\tunmounted\x18\x03 \x01(\bR\tunmounted\"d\n" +
+	"\x05lease\x18\x02 \x01(\x04R\x05lease\x12\x1e\n" +
+	"\vmay_be_copy\x18\x03 \x01(\bR\tmayBeCopy\"d\n" +
 	"\x11CheckMountRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x10\n" +
 	"\x03lsn\x18\x02 \x01(\x04R\x03lsn\x12\x12\n" +
 	"\x04wait\x18\x03 \x01(\bR\x04wait\x12\x19\n" +
-	"\bnext_lsn\x18\x04 \x01(\x04R\anextLsn\"\xb6\x01\n" +
+	"\bnext_lsn\x18\x04 \x01(\x04R\anextLsn\"\xe3\x01\n" +
 	"\rMountResponse\x12\x19\n" +
 	"\bno_store\x18\x01 \x01(\bR\anoStore\x12\x1a\n" +
 	"\bunstored\x18\x02 \x01(\tR\bunstored\x12\x1e\n" +
@@ -7432,8 +7440,10 @@ const file_everpage_v1_admin_proto_rawDesc = "" +
 	"superseded\x12\x19\n" +
 	"\bnext_lsn\x18\x04 \x01(\x04R\anextLsn\x12\x1f\n" +
 	"\vkeeps_limit\x18\x05 \x01(\bR\n" +
-	"keepsLimit\x12\x12\n" +
-	"\x04held\x18\x06 \x01(\bR\x04held\"\x8c\x01\n" +
+	"keepsLimit\x12 \n" +
+	"\vunconfirmed\x18\x06 \x01(\bR\vunconfirmed\x12\x1d\n" +
+	"\n" +
+	"kept_lease\x18\a \x01(\x04R\tkeptLease\"\x8c\x01\n" +
 	"\x13PutFreeSpaceRequest\x12\x14\n" +
 	"\x05mount\x18\x01 \x01(\tR\x05mount\x12\x1b\n" +
 	"\tsystem_id\x18\x02 \x01(\x04R\bsystemId\x12\x1a\n" +
