@@ -194,17 +194,23 @@ func (m *Members) address() string {
 // Address returns this node's gossip address.
 func (m *Members) Address() string { return m.address() }
 
-// Join contacts other nodes, and succeeds if any responds. It is idempotent.
+// Join contacts other nodes, and succeeds if any responds. It is idempotent. The library would wait for one silent node
+// after another, which cannot be canceled, and so would hold up this node's start and stop.
 func (m *Members) Join(addresses []string) error {
 	addresses = slices.DeleteFunc(slices.Clone(addresses), func(a string) bool { return a == "" || a == m.address() })
 	if len(addresses) == 0 {
 		return nil
 	}
-	n, err := m.list.Join(addresses)
-	if n > 0 {
+	errs := make([]error, len(addresses))
+	var joining sync.WaitGroup
+	for i, address := range addresses {
+		joining.Go(func() { _, errs[i] = m.list.Join([]string{address}) })
+	}
+	joining.Wait()
+	if slices.Contains(errs, nil) {
 		return nil
 	}
-	return err
+	return errors.Join(errs...)
 }
 
 // List returns every node that was seen since the start, in the order of their ids.
