@@ -8,6 +8,8 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strconv"
+	"strings"
 	"syscall"
 	"time"
 
@@ -269,12 +271,28 @@ func (c *Clone) clearRestore(ctx context.Context) error {
 		}
 		awaitReaped(ctx, servers)
 	}
+	awaitReaped(ctx, c.exitedPostmaster())
 	for _, point := range c.mountPoints() {
 		if err := fusefs.Abort(point); err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+// exitedPostmaster returns the process in postmaster.pid if it has ended by itself, but still exists. A postmaster can panic
+// over the loss of its mount before it is killed.
+func (c *Clone) exitedPostmaster() []*process {
+	content, _ := overlay.ReadPIDFile(OverlayOf(c.Dir)) // a clean shutdown removes it
+	line, _, _ := strings.Cut(string(content), "\n")
+	pid, err := strconv.Atoi(line)
+	if err != nil || pid <= 0 {
+		return nil
+	}
+	if _, err := os.Readlink(fmt.Sprintf("/proc/%d/cwd", pid)); !errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	return []*process{{PID: pid}}
 }
 
 // awaitReaped gives the parents of killed processes a moment. A new postmaster takes a zombie for a running server.
