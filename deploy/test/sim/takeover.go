@@ -332,12 +332,17 @@ func (s *source) settleTakeOvers() error {
 }
 
 // abandonRevokedPrimary follows the advice to stop a successor whose take-over was given back, and returns to the server
-// that it had replaced. Such a successor is the primary only if nodes have followed it while their disks were set back,
-// and a recovery has then restored their knowledge.
+// that it had replaced. Such a successor is the primary in two cases only:
+//
+//   - Nodes have followed it while their disks were set back, and a recovery has then restored their knowledge.
+//   - The cluster was recovered from a store that had the take-over as pending, and a later one has then replaced it.
 func (s *source) abandonRevokedPrimary() {
 	for _, t := range s.takeOvers {
-		if t.successor != s.primary() || !t.forgotten {
+		if t.successor != s.primary() {
 			continue
+		}
+		if !t.forgotten && !t.replacedAfterRecovery() {
+			return
 		}
 		s.w.log.Info("SIM abandoning a revoked successor", "id", t.id)
 		t.successor.stop()
@@ -346,6 +351,15 @@ func (s *source) abandonRevokedPrimary() {
 		t.replaced = nil
 		return
 	}
+}
+
+// replacedAfterRecovery reports whether the cluster was lost, and another take-over has warned that it replaces this one.
+func (t *takeOver) replacedAfterRecovery() bool {
+	warned := func(other *takeOver) bool {
+		warnings := strings.Join(other.fence.GetWarnings(), "\n")
+		return strings.Contains(warnings, "this replaces the take-over by "+t.id+",")
+	}
+	return t.source.mayLackFork && slices.ContainsFunc(t.source.takeOvers, warned)
 }
 
 func (t *takeOver) settle(pending bool) error {
