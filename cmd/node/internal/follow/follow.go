@@ -356,8 +356,9 @@ func (f *Follower) followLineage(ctx context.Context, st target, pending *pendin
 	g.Go(func() error { return f.ingester.run(ctx, spooled, pending, w.receiver.Notify) })
 	g.Go(func() error { return w.flushAndTrim(ctx, f.retainedWAL) })
 	g.Go(func() error { return f.Archiver.run(ctx, st, w.spool) })
+	// A node may be stranded on an ancestor. Peers need the WAL that only it has of older lineages before it is refilled.
+	g.Go(func() error { return f.tails.run(ctx, st.Branch) })
 	if st.Until == 0 {
-		g.Go(func() error { return f.tails.run(ctx, st.Branch) })
 		g.Go(func() error { return f.Config.Watch(ctx, w.receiver) })
 		g.Go(func() error { return f.Slots.watch(ctx, st, w.receiver, f.Host.StreamsDirectly) })
 	}
