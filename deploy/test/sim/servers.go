@@ -3,15 +3,11 @@ package sim
 // This file has the servers of a source: its primary, those that have been replaced, and successors.
 
 import (
-	"context"
 	"slices"
-	"strings"
 	"sync"
 	"sync/atomic"
 
-	"everpage/cmd/doctor"
 	"everpage/deploy/test/sim/simpg"
-	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal/pg"
 )
 
@@ -101,20 +97,4 @@ func (s *source) stopOtherServers() {
 			p.stop()
 		}
 	}
-}
-
-// forgetStoppedServers follows doctor's remedy for the slots on an old primary that stays down.
-func (s *source) forgetStoppedServers(found []doctor.Fault) error {
-	for _, p := range s.servers.all() {
-		request := &pb.ForgetServerRequest{Address: p.ip + serverPort}
-		advised := slices.ContainsFunc(found, func(f doctor.Fault) bool { return strings.Contains(f.Cure, "forget-server '"+request.Address) })
-		if !advised || p.running || p.ip == s.primary().ip {
-			continue
-		}
-		return s.w.admin(s.name, func(ctx context.Context, admin pb.AdminServiceClient) error {
-			_, err := admin.ForgetServer(ctx, request)
-			return err
-		})
-	}
-	return nil
 }

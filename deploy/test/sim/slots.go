@@ -1,0 +1,33 @@
+package sim
+
+import (
+	"context"
+	"regexp"
+
+	"everpage/cmd/doctor"
+	pb "everpage/pageapi/pagepb/everpage/v1"
+)
+
+// forgetServer matches doctor's command, with its argument and the host in that. The slot of a removed node is known only by
+// a description of its server.
+var forgetServer = regexp.MustCompile(`forget-server '(([\d.]+)[^']*)'`)
+
+// forgetStoppedServers follows doctor's remedy for the slots on an old primary that stays down.
+func (s *source) forgetStoppedServers(found []doctor.Fault) error {
+	for _, p := range s.servers.all() {
+		if p.running || p.ip == s.primary().ip {
+			continue
+		}
+		for _, f := range found {
+			advised := forgetServer.FindStringSubmatch(f.Cure)
+			if advised == nil || advised[2] != p.ip {
+				continue
+			}
+			return s.w.admin(s.name, func(ctx context.Context, admin pb.AdminServiceClient) error {
+				_, err := admin.ForgetServer(ctx, &pb.ForgetServerRequest{Address: advised[1]})
+				return err
+			})
+		}
+	}
+	return nil
+}
