@@ -152,7 +152,9 @@ func (x *Archiver) run(ctx context.Context, st target, spool *wal.Spool) error {
 	x.hold.Store(hold)
 	defer x.hold.CompareAndSwap(hold, nil)
 	a, unregister := x.register(st, archive.Options{
-		Advance: hold.advance,
+		Advance: func(ctx context.Context, end pg.LSN) error {
+			return hold.advance(ctx, holdPosition(spool.DurableWAL(), spool.SegmentSize(), spool.Durable(), end))
+		},
 		Helpers: x.helpers,
 		Delegate: func(ctx context.Context, address string, start pg.LSN, await func() error) (int64, error) {
 			return x.peers.ArchiveSegment(ctx, address, st.Branch, st.Timeline, start, await)
