@@ -132,8 +132,9 @@ type checker struct {
 }
 
 type pageVersion struct {
-	lsn  pg.LSN
-	kind VersionKind
+	lsn    pg.LSN
+	kind   VersionKind
+	pruned bool
 }
 
 func (c *checker) violation(lsn pg.LSN, format string, args ...any) {
@@ -228,7 +229,7 @@ func (c *checker) value(p format.Prefix, lsn pg.LSN, v []byte) {
 		} else if want := c.r.s.shard(key); uint16(want) != p.Shard() {
 			c.violation(lsn, "is in shard %d, but belongs to shard %d", p.Shard(), want)
 		}
-		c.versions = append(c.versions, pageVersion{lsn, kind})
+		c.versions = append(c.versions, pageVersion{lsn, kind, isPruned(v)})
 	case format.ClassSize:
 		e, err := getSize(lsn, v)
 		if err != nil {
@@ -437,6 +438,9 @@ func (c *checker) endPage() {
 		}
 		if v.lsn <= c.horizon[c.p.Branch()] {
 			continue // the size entry may have been collected
+		}
+		if v.pruned {
+			continue // it is below the horizon of the store that the shard was copied from
 		}
 		e, err := c.r.sizeAt(c.p.Branch(), fork, v.lsn)
 		if err != nil {

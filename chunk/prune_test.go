@@ -1,6 +1,7 @@
 package chunk
 
 import (
+	"bytes"
 	"errors"
 	"math/rand/v2"
 	"slices"
@@ -183,4 +184,36 @@ func TestPruningFollowsTheChildsOldestRead(t *testing.T) {
 			t.Errorf("horizon %d, pins %d: blocks %d are pruned, %d by the estimate; want %d", c.horizon, c.pins, pruned, estimate, c.pruned)
 		}
 	}
+}
+
+// A new node may copy the metadata from a peer whose horizon lags, and a shard from one that has pruned it.
+func TestCheckAcceptsPrunedVersionsAboveTheHorizon(t *testing.T) {
+	s, w := openWriter(t, testOptions(vfs.NewMem()))
+	page := testPage(5, 0)
+	noError(t, w.Image(page, 100, Origin{}, image(100)))
+	noError(t, w.Image(page, 150, Origin{}, image(150)))
+	noError(t, w.Commit(Progress{Start: 100, Consistent: 100, Readable: 200, Resume: 200}))
+	noError(t, s.Flush())
+	var metadata, layer bytes.Buffer
+	_, err := s.ExportMetadata(t.Context(), testBranch, 0, 0, &metadata)
+	noError(t, err)
+	expired := Retained{Branch: testBranch, Horizon: 200, Expired: true}
+	s.SetRetained([]Retained{expired})
+	collectUpTo(t, s, expired)
+	_, err = s.ExportLayer(t.Context(), LayerSpec{Branch: testBranch, Shard: s.shard(page)}, &layer)
+	noError(t, err)
+
+	copied, err := Open(testOptions(vfs.NewMem()))
+	noError(t, err)
+	defer copied.Close()
+	_, err = copied.ImportMetadata(t.Context(), testBranch, &metadata)
+	noError(t, err)
+	_, err = copied.Own(testBranch, s.shard(page))
+	noError(t, err)
+	_, err = copied.ImportLayer(t.Context(), &layer)
+	noError(t, err)
+	if err := copied.Page(t.Context(), testBranch, page, 200, make(pg.Page, pg.BlockSize)); !errors.Is(err, ErrBelowHorizon) {
+		t.Errorf("reading the pruned page: %v", err)
+	}
+	check(t, copied, nil)
 }
