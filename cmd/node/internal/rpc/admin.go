@@ -174,6 +174,9 @@ func (n *Services) branchInfo(ctx context.Context, b uint32) (*pb.BranchInfo, er
 		info.Alias = "main"
 	}
 	info.Parent, info.ForkLsn = p.Parent, uint64(p.Fork)
+	if x := n.cluster.State().Branch(b); x != nil && p.Fork != 0 && !p.Unsharded {
+		info.Timeline = x.Timeline // the page store has its parent's until the first record
+	}
 	if at, left := leftAt(n.cluster.State(), b); left && (p.Horizon > at || n.cluster.State().ReadAgain(b)) {
 		// The abandoned commits have expired, so they cannot be listed.
 		info.LeftLsn = uint64(at)
