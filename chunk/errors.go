@@ -21,6 +21,8 @@ var (
 	ErrNotYet = errors.New("not yet received")
 	// ErrNotConsistent means that ingest has not reached the end of the base backup.
 	ErrNotConsistent = errors.New("not yet consistent")
+	// ErrNoRedoer is what a Redoer returns while the lineage's major version is not known. That is no damage.
+	ErrNoRedoer = errors.New("the PostgreSQL major version of this history is unknown")
 	// ErrClosed means that the store or the writer has been closed.
 	ErrClosed = errors.New("the page store is closed")
 	// ErrNotHere means that required versions are not stored locally. See NotHereError.

@@ -241,7 +241,7 @@ func (r *reader) page(view view, b *branchState, key pg.PageKey, at pg.LSN, dst 
 		}
 		if r.version = own; done {
 			err := r.apply(b, dst)
-			if err != nil {
+			if err != nil && !errors.Is(err, ErrNoRedoer) {
 				r.s.addRedoFailure(b.num, asked)
 			}
 			return err
@@ -326,7 +326,11 @@ func (r *reader) redo(b *branchState, dst pg.Page) error {
 				return &DamagedError{Branch: b.num, Key: l.key, LSN: l.lsn, Reason: "WAL refers to the page there, but it is new"}
 			}
 		}
-		if _, err := redoer.Redo(dst, l.key, l.lsn, init, delta); err != nil {
+		_, err := redoer.Redo(dst, l.key, l.lsn, init, delta)
+		if errors.Is(err, ErrNoRedoer) {
+			return fmt.Errorf("lineage %d: %w", b.num, err)
+		}
+		if err != nil {
 			return &DamagedError{Branch: b.num, Key: l.key, LSN: l.lsn, Reason: err.Error(), Err: err}
 		}
 	}

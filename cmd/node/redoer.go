@@ -1,7 +1,7 @@
 package node
 
 import (
-	"errors"
+	"fmt"
 	"sync"
 
 	"everpage/chunk"
@@ -39,6 +39,6 @@ func (r *redoers) set(branch uint32, major pg.Major) {
 type unknown struct{}
 
 func (unknown) Redo(pg.Page, pg.PageKey, pg.LSN, bool, []byte) (bool, error) {
-	return false, errors.New("the PostgreSQL major version of this history is unknown: " +
-		`the cluster state (subdirectory "cluster" of the data directory) is missing or was replaced`)
+	return false, fmt.Errorf("%w: this node has not reached a majority of the voters since its start, "+
+		`or its cluster state (subdirectory "cluster" of the data directory) is missing or was replaced`, chunk.ErrNoRedoer)
 }
