@@ -93,8 +93,15 @@ func (w *versionWalk) start(copied bool) (err error) {
 		return r.absent(w.b, w.key, w.fork, w.block, w.size, w.at)
 	}
 	w.shrink = w.size.lastShrink()
+	inOwnTables := true
+	if w.view.distrust == 0 {
+		inOwnTables, w.up = r.relevantLineages(w.line, w.up, w.key)
+	}
 	w.prefix = r.s.pagePrefix(w.line, w.key)
 	r.seek(&w.prefix, w.pos)
+	if !inOwnTables {
+		r.cur.table, r.cur.start = pastObject, 0
+	}
 	return nil
 }
 

@@ -43,6 +43,7 @@ func (s *Store) room(b *branchState, lsn pg.LSN) (*flushable, error) {
 	}
 	if b.mem != s.active {
 		b.mem, b.before = s.active, b.high
+		s.active.addLineage(b.num)
 	}
 	if lsn <= b.before {
 		s.active.overlapping.Store(true)
