@@ -87,6 +87,13 @@ func (c *Cluster) seal(cmd command.Command) (command.Command, error) {
 		s := *x
 		s.Conninfo, err = c.cfg.Secrets.Seal(x.Conninfo)
 		return &s, err
+	case *command.ForkBranch:
+		if x.Server.Conninfo == "" {
+			return cmd, nil
+		}
+		s := *x
+		s.Server.Conninfo, err = c.cfg.Secrets.Seal(x.Server.Conninfo)
+		return &s, err
 	case *command.SealConninfo:
 		s := *x
 		s.Conninfo, err = c.cfg.Secrets.Seal(x.Conninfo)

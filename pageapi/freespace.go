@@ -7,6 +7,8 @@ import (
 	"sync"
 	"time"
 
+	"google.golang.org/protobuf/proto"
+
 	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal/pg"
 )
@@ -24,6 +26,15 @@ type FreeSpaceKey struct {
 
 // PutFreeSpace sends the packed free space maps of a mounted primary to all nodes. It fails unless all have them.
 func (c *Client) PutFreeSpace(ctx context.Context, mountID string, key FreeSpaceKey, maps []byte) error {
+	return c.putOnAllHosts(ctx, &pb.PutFreeSpaceRequest{Mount: mountID, SystemId: key.SystemID, Timeline: key.Timeline}, maps)
+}
+
+// PutShutdownFiles is like [Client.PutFreeSpace] for the packed files that a clean move gives to the successor.
+func (c *Client) PutShutdownFiles(ctx context.Context, mountID string, files []byte) error {
+	return c.putOnAllHosts(ctx, &pb.PutFreeSpaceRequest{Mount: mountID, ShutdownFiles: true}, files)
+}
+
+func (c *Client) putOnAllHosts(ctx context.Context, header *pb.PutFreeSpaceRequest, packed []byte) error {
 	nodes, err := c.allHosts(ctx)
 	if err != nil {
 		return err
@@ -31,22 +42,23 @@ func (c *Client) PutFreeSpace(ctx context.Context, mountID string, key FreeSpace
 	errs := make([]error, len(nodes))
 	var calls sync.WaitGroup
 	for i, n := range nodes {
-		calls.Go(func() { errs[i] = fromGRPC(n.address, n.putFreeSpace(ctx, mountID, key, maps)) })
+		calls.Go(func() { errs[i] = fromGRPC(n.address, n.putInParts(ctx, header, packed)) })
 	}
 	calls.Wait()
 	return errors.Join(errs...)
 }
 
-func (n *node) putFreeSpace(ctx context.Context, mountID string, key FreeSpaceKey, maps []byte) error {
+func (n *node) putInParts(ctx context.Context, header *pb.PutFreeSpaceRequest, packed []byte) error {
 	stream, err := pb.NewAdminServiceClient(n.conn).PutFreeSpace(ctx)
 	if err != nil {
 		return err
 	}
-	for start := 0; start < len(maps); start += freeSpacePart {
-		end := min(start+freeSpacePart, len(maps))
-		err := stream.Send(&pb.PutFreeSpaceRequest{
-			Mount: mountID, SystemId: key.SystemID, Timeline: key.Timeline, Part: maps[start:end], Last: end == len(maps),
-		})
+	for start := 0; start < len(packed); start += freeSpacePart {
+		end := min(start+freeSpacePart, len(packed))
+		req := proto.CloneOf(header)
+		req.Part = packed[start:end]
+		req.Last = end == len(packed)
+		err := stream.Send(req)
 		if errors.Is(err, io.EOF) { // the response says why
 			break
 		}
@@ -61,13 +73,22 @@ func (n *node) putFreeSpace(ctx context.Context, mountID string, key FreeSpaceKe
 // GetFreeSpace returns the newest maps of PutFreeSpace, or nil if the nodes that answer have none. Once it has maps, it
 // hardly waits for the other nodes.
 func (c *Client) GetFreeSpace(ctx context.Context, key FreeSpaceKey) ([]byte, error) {
+	return c.getNewest(ctx, &pb.GetFreeSpaceRequest{SystemId: key.SystemID, Timeline: key.Timeline})
+}
+
+// GetShutdownFiles is like [Client.GetFreeSpace] for the files of the mount that a take-over has created. It requires the
+// role admin.
+func (c *Client) GetShutdownFiles(ctx context.Context, takeOverID string) ([]byte, error) {
+	return c.getNewest(ctx, &pb.GetFreeSpaceRequest{ShutdownFilesOf: takeOverID})
+}
+
+func (c *Client) getNewest(ctx context.Context, req *pb.GetFreeSpaceRequest) ([]byte, error) {
 	nodes, err := c.allHosts(ctx)
 	if err != nil {
 		return nil, err
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	req := &pb.GetFreeSpaceRequest{SystemId: key.SystemID, Timeline: key.Timeline}
 	answers := make([]*pb.GetFreeSpaceResponse, len(nodes))
 	errs := make([]error, len(nodes))
 	var calls sync.WaitGroup

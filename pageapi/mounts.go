@@ -99,8 +99,9 @@ const (
 )
 
 // ErrMountSuperseded is the cause of the error of [Client.ReportMount] for a primary that is shut down, and whose
-// successor has all of its WAL. Its pages are no longer retained.
-var ErrMountSuperseded = errors.New("another server has taken over, with all of this one's WAL")
+// successor has all of its WAL, or which was never started before its take-over was revoked. Its pages are no longer
+// retained.
+var ErrMountSuperseded = errors.New("another server is the primary, with all of this one's WAL")
 
 // ErrNoObjectStore is the cause of the error of [Client.AwaitMountStored] in a cluster without an object store.
 var ErrNoObjectStore = errors.New("the cluster has no object store")

@@ -199,7 +199,7 @@ func (c *Client) Resolve(ctx context.Context, t Target) (*Resolution, error) {
 
 // resolveAt asks one node.
 func (c *Client) resolveAt(ctx context.Context, n *node, t Target) (*Resolution, error) {
-	req := &pb.ResolveTargetRequest{Target: targetToWire(t), AwaitReplay: t.AwaitReplay, RequireLatest: t.RequireLatest}
+	req := &pb.ResolveTargetRequest{Target: targetToWire(t), AwaitReplay: t.AwaitReplay, RequireLatest: t.RequireLatest, PresumeLost: t.PresumeLost}
 	if t.CatchUp > 0 {
 		req.CatchUpMs = uint32(min(t.CatchUp, 24*time.Hour).Milliseconds()) + 1
 	}

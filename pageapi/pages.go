@@ -141,6 +141,8 @@ type Target struct {
 	// RequireLatest makes a call with CatchUp fail if the primary does not respond, and neither does a node that may
 	// have later commits.
 	RequireLatest bool
+	// PresumeLost makes a call with CatchUp wait only briefly for a connection to the primary. RequireLatest implies it.
+	PresumeLost bool
 }
 
 // Resolution is a target's LSN.

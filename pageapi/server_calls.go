@@ -188,6 +188,7 @@ func (s *Server) ResolveTarget(ctx context.Context, req *pb.ResolveTargetRequest
 	}
 	t.AwaitReplay = req.AwaitReplay
 	t.RequireLatest = req.RequireLatest
+	t.PresumeLost = req.PresumeLost
 	t.CatchUp = time.Duration(req.CatchUpMs) * time.Millisecond
 	r, err := s.pages.Resolve(ctx, t)
 	if err != nil {

@@ -33,6 +33,14 @@ type TakeOver struct {
 type BeginTakeOver struct {
 	TakeOver
 	FollowEpoch uint64 // of the state in which the take-over was checked
+	// Address is the successor's host and port. It raises the cluster to fsm.SuccessorFormat.
+	Address string `json:",omitempty"`
+}
+
+// MovedServer replaces the attached primary's connection string once a successor with an Address is followed.
+type MovedServer struct {
+	Conninfo string // may hold a password
+	Primary  string // server and role, for display
 }
 
 // RevokeTakeOver lifts the fence of a take-over, and bars its successor. It also bars one that has not begun yet, since

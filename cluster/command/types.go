@@ -369,7 +369,8 @@ type ForkBranch struct {
 	Timeline pg.TimelineID
 	History  []byte // the .history file of Timeline
 
-	Succession Succession `json:",omitzero"`
+	Succession Succession  `json:",omitzero"`
+	Server     MovedServer `json:",omitzero"`
 }
 
 // DropBranches discards all lineages and the record of the followed primary. Allocated timeline IDs stay reserved.

@@ -240,6 +240,7 @@ func (s *State) forkBranch(c *command.ForkBranch) (any, error) {
 	s.Branches = append(slices.Clone(s.Branches), b)
 	s.NextBranch++
 	s.Main = b.Number
+	s.moveServer(c.Server)
 	releaseHandedOver(s)
 	s.raiseTimeline(c.Timeline)
 	s.Follow.Epoch++

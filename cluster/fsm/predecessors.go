@@ -59,6 +59,25 @@ func HandedOver(s *State, m command.Mount, base uint32) bool {
 	return false
 }
 
+// NeverStarted reports whether a mount is the directory of a revoked take-over, and still has the checkpoint that its
+// restore wrote. It has nothing of its own and is never followed, so it needs no lease.
+func NeverStarted(s *State, m command.Mount) bool {
+	if m.Role != command.MountPrimary || m.Shutdown == 0 {
+		return false
+	}
+	return slices.ContainsFunc(s.Restored, func(r Restored) bool {
+		begin := max(r.Fork, r.Begin) // a server's first checkpoint follows that of the restore
+		isFirst := m.Shutdown >= begin && m.Shutdown-begin <= wal.LongPageHeaderSize
+		return r.Timeline == m.Timeline && isFirst && slices.Contains(s.TakeOvers.Revoked, takeOverIn(r.Purpose))
+	})
+}
+
+// IsReplacedServer reports whether a take-over has replaced the server that had some slots.
+func IsReplacedServer(s *State, server command.SlotServer) bool {
+	isOurs := server.Source == s.SourceName() && server.SystemIdentifier == s.SystemOf(s.Main).SystemIdentifier
+	return isOurs && hasSuccessor(s, server.Timeline)
+}
+
 // maxCheckpointBytes bounds the WAL of a checkpoint record, with a page header.
 const maxCheckpointBytes = 256
 
@@ -89,7 +108,7 @@ func successorTimelines(s *State) (timelines []pg.TimelineID) {
 	}
 	begun := history.Timeline
 	for _, left := range slices.Backward(history.Parents) {
-		if slices.ContainsFunc(s.TakeOvers.Followed, func(id string) bool { return namesTakeOver(left.Reason, id) }) {
+		if slices.Contains(s.TakeOvers.Followed, takeOverIn(left.Reason)) {
 			timelines = append(timelines, begun)
 		}
 		begun = left.Timeline
@@ -97,5 +116,12 @@ func successorTimelines(s *State) (timelines []pg.TimelineID) {
 	return timelines
 }
 
-// namesTakeOver reports whether the reason for a timeline ends with the ID of a take-over: see datadir.Purpose.
-func namesTakeOver(reason, id string) bool { return strings.HasSuffix(reason, "take-over "+id) }
+// takeOverIn returns the ID of a take-over with which the reason for a timeline ends, or "": see datadir.Purpose.
+func takeOverIn(reason string) string {
+	const mark = "take-over "
+	at := strings.LastIndex(reason, mark)
+	if at < 0 {
+		return ""
+	}
+	return reason[at+len(mark):]
+}

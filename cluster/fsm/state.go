@@ -31,7 +31,8 @@ import (
 //     refreshes of branches
 //   - 11: the mark of the object store
 //   - 12: take-overs
-const Format = TakeOverFormat
+//   - 13: the address of a take-over's successor
+const Format = SuccessorFormat
 
 // BackupFormat is the cluster format of release 0.6.
 const BackupFormat = 11
@@ -172,6 +173,8 @@ type Follow struct {
 	// Timeline is the server's timeline at the start of a new history. Hosts in Conninfo on older timelines are
 	// skipped.
 	Timeline pg.TimelineID `json:",omitempty"`
+	// Successor is the host and port that the pending take-over has advertised, if any.
+	Successor string `json:",omitempty"`
 }
 
 // Branch is a lineage: one numbered line of history.

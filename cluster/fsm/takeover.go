@@ -13,6 +13,20 @@ import (
 // TakeOverFormat is the cluster format of release 0.7.
 const TakeOverFormat = 12
 
+// SuccessorFormat is the cluster format in which a take-over can carry an address.
+const SuccessorFormat = 13
+
+// CheckSuccessorAddress fails if a take-over cannot carry an address.
+func (s *State) CheckSuccessorAddress() error {
+	switch {
+	case !s.AllKnow(SuccessorFormat):
+		return refuse(`--advertise requires release 0.8 or later on all nodes; omit it, and run "everpage attach" afterwards`)
+	case s.Follow.Conninfo == "" || s.Follow.Kind != pg.KindPrimary:
+		return refuse(`--advertise requires an attached primary, whose role the nodes keep; omit it, and run "everpage attach" afterwards`)
+	}
+	return nil
+}
+
 // CheckTakeOver fails if no take-over can begin, whatever its target.
 func (s *State) CheckTakeOver() error {
 	if err := s.refuseRemoved(); err != nil {
@@ -44,12 +58,19 @@ func beginTakeOver(s *State, c *command.BeginTakeOver) error {
 	case c.FollowEpoch != s.Follow.Epoch:
 		return refuse("the attached primary, its lineage or another take-over has changed concurrently; try again")
 	}
+	if c.Address != "" {
+		if err := s.CheckSuccessorAddress(); err != nil {
+			return err
+		}
+		s.Format = max(s.Format, SuccessorFormat)
+	}
 	if replaced := s.TakeOvers.Pending.ID; replaced != "" {
 		s.revoke(replaced)
 	}
 	s.endBeginning() // the end of a base backup would move main
 	s.Follow.Importer = ""
 	s.setPending(c.TakeOver)
+	s.Follow.Successor = c.Address
 	s.Format = max(s.Format, TakeOverFormat)
 	return nil
 }
@@ -78,7 +99,7 @@ func revokeTakeOver(s *State, c *command.RevokeTakeOver) error {
 func (s *State) revoke(id string) {
 	s.TakeOvers.Revoked = append(slices.Clone(s.TakeOvers.Revoked), id)
 	for _, r := range s.Restored {
-		if namesTakeOver(r.Purpose, id) {
+		if takeOverIn(r.Purpose) == id {
 			s.Leases = slices.DeleteFunc(slices.Clone(s.Leases), func(l Lease) bool { return l.Number == r.Lease })
 		}
 	}
@@ -91,6 +112,7 @@ func refuseRevoked(id string) error {
 func (s *State) setPending(t command.TakeOver) {
 	s.TakeOvers.Pending = t
 	s.TakeOvers.Epoch++
+	s.Follow.Successor = ""
 	s.Follow.Epoch++
 }
 
@@ -106,6 +128,14 @@ func (s *State) succeed(c command.Succession, timeline pg.TimelineID) error {
 		return refuse("a take-over has begun or ended concurrently")
 	case pending != "":
 		s.TakeOvers = s.TakeOvers.Completed(timeline)
+		s.Follow.Successor = ""
 	}
 	return nil
+}
+
+// moveServer gives the attached primary the address of a successor, unless it was detached meanwhile.
+func (s *State) moveServer(to command.MovedServer) {
+	if to.Conninfo != "" && s.Follow.Conninfo != "" {
+		s.Follow.Conninfo, s.Follow.Primary = to.Conninfo, to.Primary
+	}
 }

@@ -99,3 +99,51 @@ func TestTakeOverEndsABaseBackup(t *testing.T) {
 		t.Error("a new history of the successor leaves it fenced")
 	}
 }
+
+func TestSuccessorsAddress(t *testing.T) {
+	l := upgraded(t)
+	advertised := func(id string) *command.BeginTakeOver {
+		begin := l.takeOver(id)
+		begin.Address = "db2:5432"
+		return begin
+	}
+	l.refused(advertised("early"), "release 0.8")
+	l.must(&command.PutNode{ID: "a", Name: "n1", PageAddress: "h:1", Format: SuccessorFormat})
+	l.must(&command.PutNode{ID: "b", Name: "n2", PageAddress: "h:2", Format: SuccessorFormat})
+	before := l.s.Follow.Conninfo
+	l.must(advertised("given-back"))
+	l.must(&command.RevokeTakeOver{ID: "given-back"})
+	if f := l.s.Follow; f.Successor != "" || f.Conninfo != before || l.s.Format != SuccessorFormat {
+		t.Errorf("format %d with %+v", l.s.Format, f)
+	}
+
+	l.must(advertised("x"))
+	fork := l.forkTo("x")
+	fork.Server = command.MovedServer{Conninfo: "host=db2", Primary: "db2"}
+	l.must(fork)
+	if f := l.s.Follow; f.Successor != "" || f.Conninfo != "host=db2" {
+		t.Errorf("got %+v", f)
+	}
+}
+
+func TestNeverStarted(t *testing.T) {
+	l := upgraded(t)
+	l.must(l.takeOver("x"))
+	l.must(&command.ReserveTimeline{Branch: 1, Fork: 600, Seconds: 60, Purpose: ", latest, take-over x"})
+	unused := command.Mount{Role: command.MountPrimary}
+	unused.Timeline = l.s.Restored[0].Timeline
+	unused.Shutdown = 600
+	if NeverStarted(l.s, unused) {
+		t.Error("the successor of a pending take-over would lose its lease")
+	}
+	l.must(l.takeOver("y"))
+	running, restarted, other := unused, unused, unused
+	running.Shutdown = 0
+	restarted.Shutdown = 720
+	other.Timeline++
+	for _, m := range []command.Mount{unused, running, restarted, other} {
+		if got := NeverStarted(l.s, m); got != (m == unused) {
+			t.Errorf("%+v: got %v", m, got)
+		}
+	}
+}

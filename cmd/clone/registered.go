@@ -1,6 +1,7 @@
 package clone
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"encoding/json"
@@ -80,7 +81,7 @@ func (c *Clone) register(ctx context.Context, client *pageapi.Client, home Home,
 	if origin.Fingerprint, err = json.Marshal(source.Fingerprint); err != nil {
 		return err
 	}
-	c.MountID = rand.Text()
+	c.MountID = cmp.Or(c.MountID, rand.Text())
 	origin.Limit = c.Disk
 	origin.Registration = &overlay.Registration{ID: c.MountID, Holder: c.holder(), Role: string(role), MaxWAL: c.wal.max, KeepsLimit: c.KeepsLimit}
 	if role == pageapi.MountBranch { // its epoch retains the origin, and it should wake quickly
@@ -180,6 +181,27 @@ func (w walSizes) checkLimit(limit int64) error {
 		pg.PrettySize(limit), pg.PrettySize(w.max), pg.PrettySize(w.keep), (least+1<<20-1)>>20, remedy)
 }
 
+// FitWAL returns the smaller WAL settings with which a server stays within a limit. It returns none if PostgreSQL would
+// not start with those, and the limit is then refused.
+func FitWAL(limit int64, segmentSize uint32, settings map[string]string) (overrides []datadir.Override) {
+	w := walSizesOf(settings)
+	fitting := walSizes{max: min(w.max, (limit-fixedDisk)/4>>20<<20), keep: w.keep}
+	if limit >= w.leastDisk() || fitting.max < 2*int64(segmentSize) {
+		return nil
+	}
+	reason := fmt.Sprintf("--disk %s is too small for the old primary's value", pg.PrettySize(limit))
+	if fitting.max < w.max {
+		overrides = append(overrides, datadir.Override{Name: "max_wal_size", Value: fmt.Sprint(fitting.max>>20, "MB"), Reason: reason})
+	}
+	if limit < fitting.leastDisk() {
+		overrides = append(overrides, datadir.Override{Name: "wal_keep_size", Value: fmt.Sprint(WALKeepSize(limit)>>20, "MB"), Reason: reason})
+	}
+	return overrides
+}
+
+// LeastDisk returns the smallest limit for which FitWAL finds settings.
+func LeastDisk(segmentSize uint32) int64 { return walSizes{max: 2 * int64(segmentSize)}.leastDisk() }
+
 // LimitWarning is empty unless the settings need more than a limit. It is meant for a limit that is no smaller than one that
 // the server has had: for others, the max_wal_size that it advises may be less than PostgreSQL accepts.
 func LimitWarning(limit int64, settings map[string]string) string {
@@ -201,7 +223,7 @@ func LimitWarning(limit int64, settings map[string]string) string {
 
 // SlotWarning is empty unless the settings let replication slots fill the disk of the mounted restore at dir.
 func SlotWarning(dir string, limit int64, settings map[string]string) string {
-	free, err := disk.Free(OverlayOf(dir))
+	free, err := disk.Free(filepath.Dir(dir))
 	if err != nil {
 		return fmt.Sprintf("could not compare max_slot_wal_keep_size with the free disk space: %v", err)
 	}
@@ -226,7 +248,7 @@ func (c *Clone) checkDisk(dir string) error {
 	if !c.policy().reservesDisk {
 		return checkHoles(dir)
 	}
-	if err := c.wal.checkLimit(c.Disk); err != nil && !c.inheritsLimit {
+	if err := c.wal.checkLimit(c.Disk); err != nil {
 		return err
 	}
 	free, err := disk.Free(dir)

@@ -68,19 +68,29 @@ func TestRaiseOnlyWarnsOfWALSettings(t *testing.T) {
 	says(t, client.checkResize(t.Context(), c, 96<<20, 90<<20), "too small")
 }
 
-func TestInheritedLimitOnlyWarnsOfWALSettings(t *testing.T) {
-	tree := &datadir.Tree{Settings: map[string]string{"max_wal_size": "1GB", "wal_keep_size": "1GB"}}
-	r := Restore{Dir: t.TempDir(), Disk: 96 << 20, InheritsLimit: true}
-	if err := checkHoles(r.Dir); err != nil {
-		t.Skip(err)
+func TestWALSettingsAreMadeToFit(t *testing.T) {
+	const segment = 16 << 20
+	for _, c := range []struct {
+		limit           int64
+		max, keep, want string
+	}{
+		{5 << 30, "1GB", "1GB", ""},
+		{400 << 20, "1GB", "50MB", "max_wal_size=84MB "},
+		{400 << 20, "32MB", "200MB", ""},
+		{400 << 20, "32MB", "1GB", "wal_keep_size=50MB "},
+		{LeastDisk(segment), "1GB", "1GB", "max_wal_size=32MB wal_keep_size=24MB "},
+	} {
+		settings := map[string]string{"max_wal_size": c.max, "wal_keep_size": c.keep}
+		got := ""
+		for _, o := range FitWAL(c.limit, segment, settings) {
+			got += o.Name + "=" + o.Value + " "
+			settings[o.Name] = o.Value
+		}
+		if err := walSizesOf(settings).checkLimit(c.limit); got != c.want || err != nil {
+			t.Errorf("%+v: got %q and error %v", c, got, err)
+		}
 	}
-	if err := r.entryOf(tree).checkDisk(r.Dir); err != nil {
-		t.Error(err)
-	}
-	if got := LimitWarning(r.Disk, tree.Settings); !strings.Contains(got, "max_wal_size = '8MB'; ALTER SYSTEM SET wal_keep_size = '8MB'") {
-		t.Errorf("the warning is %q", got)
-	}
-	if got := LimitWarning(r.Disk, map[string]string{"max_wal_size": "8MB", "wal_keep_size": "8MB"}); got != "" {
-		t.Errorf("the advised settings do not fit: %s", got)
+	if got := FitWAL(LeastDisk(segment)-1, segment, nil); got != nil {
+		t.Errorf("no server starts with %v", got)
 	}
 }

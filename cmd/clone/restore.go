@@ -47,8 +47,8 @@ type Restore struct {
 	Disk    int64 // its limit; 0: all pages are fetched
 	// KeepsLimit says that Disk applies even while its server is a primary.
 	KeepsLimit bool
-	// InheritsLimit says that it replaces a primary whose limit is no larger, so that the WAL settings need not fit.
-	InheritsLimit bool
+	// MountID is the ID to register it under. If it is empty, a random one is chosen.
+	MountID string
 }
 
 // CheckRestore fails if a new restore cannot be mounted at a directory that ClearEmptied has accepted.
@@ -91,13 +91,16 @@ func (r Restore) entryOf(tree *datadir.Tree) *Clone {
 	entry := r.entry()
 	entry.Tablespaces = slices.Sorted(maps.Values(tree.Tablespaces()))
 	entry.wal = walSizesOf(tree.Settings)
-	entry.inheritsLimit = r.InheritsLimit
+	entry.MountID = r.MountID
 	return entry
 }
 
-// PrepareRestore fails if MountRestore would refuse a tree. It leaves nothing but empty directories.
+// Check fails if MountRestore would refuse a tree. It leaves nothing but empty directories.
+func (r Restore) Check(tree *datadir.Tree) error { return r.entryOf(tree).prepareRestore(tree) }
+
+// PrepareRestore is Check, and also replaces an outdated supervisor, so that MountRestore will be quick.
 func (c *Client) PrepareRestore(ctx context.Context, r Restore, tree *datadir.Tree) error {
-	if err := r.entryOf(tree).prepareRestore(tree); err != nil {
+	if err := r.Check(tree); err != nil {
 		return err
 	}
 	return c.replaceOutdated(ctx)
@@ -340,22 +343,31 @@ func (c *Client) Unmount(ctx context.Context, name string, force bool) (State, e
 // again. It fails for one that still has data, even if nothing is mounted and the directory looks empty. It does nothing
 // for any other directory.
 func (c *Client) ClearEmptied(ctx context.Context, dir string) error {
-	entry, err := c.home.Get(restoreName(dir))
-	if err != nil && !overlay.Usable(OverlayOf(dir)) {
-		return nil
-	}
-	if err != nil || !overlay.Emptied(OverlayOf(dir)) {
-		return mountedAlready(dir)
-	}
-	for _, location := range entry.Locations() {
-		if !overlay.TablespaceEmptied(location) {
-			return fmt.Errorf("%s is empty, but its tablespace in %s is not: delete its files too, if they are no longer needed", dir, location)
-		}
+	entry, err := c.FindEmptied(dir)
+	if entry == nil {
+		return err
 	}
 	if _, err := c.one(ctx, entry.Name, abandon); err != nil {
 		return err
 	}
 	return overlay.DeleteEmptied(OverlayOf(dir), entry.Account.UID)
+}
+
+// FindEmptied returns the mounted restore that ClearEmptied would end, or its error. It changes nothing.
+func (c *Client) FindEmptied(dir string) (*Clone, error) {
+	entry, err := c.home.Get(restoreName(dir))
+	if err != nil && !overlay.Usable(OverlayOf(dir)) {
+		return nil, nil
+	}
+	if err != nil || !overlay.Emptied(OverlayOf(dir)) {
+		return nil, mountedAlready(dir)
+	}
+	for _, location := range entry.Locations() {
+		if !overlay.TablespaceEmptied(location) {
+			return nil, fmt.Errorf("%s is empty, but its tablespace in %s is not: delete its files too, if they are no longer needed", dir, location)
+		}
+	}
+	return entry, nil
 }
 
 func mountedAlready(dir string) error {

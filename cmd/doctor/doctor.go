@@ -25,6 +25,9 @@ type Report struct {
 	Certificates []Certificate   // of clients
 	Branches     []*pb.Branch    // of all sources
 
+	// Restricted says that the caller may not list the certificates, nor probe the primary and the object store.
+	Restricted bool
+
 	SortOrder sortorder.Findings // this machine's, against the latest state of the source
 	DumpError error              // this machine has the source's server, but not its pg_dump
 }
@@ -106,7 +109,7 @@ const (
 	ofClusterAndDuties // the check is about the cluster, but each source has duties under it
 )
 
-func hasCertificates(r *Report) bool { return len(r.Certificates) > 0 }
+func hasCertificates(r *Report) bool { return len(r.Certificates) > 0 || r.Restricted }
 
 // checks lists them in the order in which they are shown. Their faults have that of bySeverity.
 func checks(r *Report) []check {
@@ -130,14 +133,14 @@ func checks(r *Report) []check {
 		{"damage", "no page is known to be unreadable", damage, damageUnchecked, nil, ofSource},
 		{"duties", "no other background duty is failing, and no node warns", nodeWarnings, dutiesUnchecked, nil, ofSource},
 		{"leases", "the pages of all leases, and of this account's clones, are retained", leases, historyUnchecked, nil, ofSource},
-		{"mounts", "all mounts report and keep their limits, and no primary is still fetching its pages", mounts, nil, hasMounts, ofSource},
+		{"mounts", "all mounts report and keep their limits, and no primary is still fetching its pages", mounts, mountsUnchecked, hasMounts, ofSource},
 		{"sort order", sortorder.NoDifference.String(), sortOrder, sortOrderUnchecked, sortsByLibrary, ofSource},
 		{"proof", proofWhat, proof, proofUnchecked, nil, ofSource},
 		{"production", "the role has its grants, and there are a retention, an object store and a proof", production, productionUnchecked, recordsServer, ofSource},
 		{"settings", harmlessSettings(r), mistakenSettings, nil, hasUnusedSettings, ofCluster},
 		{"pg_dump", "this machine has pg_dump", missingDump, nil, lacksDump, ofSource},
 		{"versions", "all nodes run the same release", versions, silentNodes, nil, ofCluster},
-		{"certificates", "no client certificate is about to expire", certificates, nil, hasCertificates, ofCluster},
+		{"certificates", "no client certificate is about to expire", certificates, needsAdmin, hasCertificates, ofCluster},
 		{"masking", "no refresh has failed, and no masked branch is known to hold older data", masking, nil, hasMasking, ofCluster},
 		{"clocks", "the clocks of the nodes and of this machine agree, and commit times are in order", clocks, silentNodes, nil, ofClusterAndDuties},
 	}

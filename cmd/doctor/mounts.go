@@ -90,10 +90,38 @@ func mountsOf(r *Report) (list []mount) {
 }
 
 func mounts(r *Report) (list []Fault) {
+	var replaced []mount
 	for _, m := range mountsOf(r) {
-		list = append(list, m.faults()...)
+		if IsReplacedMount(m.MountStatus) {
+			replaced = append(replaced, m)
+		} else {
+			list = append(list, m.faults()...)
+		}
 	}
-	return slices.Concat(list, refusedMounts(r), tornPageFaults(r), asynchronousFaults(r))
+	return slices.Concat(list, replacedFaults(replaced), refusedMounts(r), tornPageFaults(r), asynchronousFaults(r))
+}
+
+// IsReplacedMount reports whether "everpage retention end-lease --replaced" frees the pages of a mount. It spares one that
+// may have the only correct copy of a page.
+func IsReplacedMount(m *pb.MountStatus) bool {
+	return m.GetSuperseded() && m.GetReport().GetMismatch() == ""
+}
+
+// replacedFaults reports all replaced primaries together. They are in the order of their creation.
+func replacedFaults(replaced []mount) []Fault {
+	if len(replaced) == 0 {
+		return nil
+	}
+	last := replaced[len(replaced)-1]
+	if len(replaced) == 1 {
+		return []Fault{last.supersededFault()}
+	}
+	return []Fault{{
+		Fault: fmt.Sprintf("%d mounted primaries were taken over, but their pages are still retained", len(replaced)), warning: true,
+		Cause: fmt.Sprintf(`they may have changes that their successors lack. "everpage status -o json" lists them. The last one is %s; `+
+			"to read its changes, start its server after: %s --allow-replaced", last.lease.Holder, last.remount),
+		Cure: "once you need nothing from any of them: everpage retention end-lease --replaced --force",
+	}}
 }
 
 // refusedMounts reports each mount once, although it may have tried several nodes.

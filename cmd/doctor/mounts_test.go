@@ -101,3 +101,15 @@ func TestDiskThatOthersHaveFilled(t *testing.T) {
 		}
 	}
 }
+
+func TestReplacedMountsAreOneFinding(t *testing.T) {
+	r := &Report{Status: &pb.StatusResponse{}}
+	for i, mismatch := range []string{"", "block 1", "", ""} {
+		report := &pb.MountReport{Role: "primary", KeepsLimit: true, Mismatch: mismatch}
+		r.Status.Leases = append(r.Status.Leases, &pb.LeaseStatus{Lease: uint64(i + 1), Mount: &pb.MountStatus{Superseded: true, Report: report}})
+	}
+	found := mounts(r)
+	if len(found) != 2 || !strings.HasPrefix(found[1].Fault, "3 mounted primaries") || !strings.HasSuffix(found[1].Cure, "end-lease --replaced --force") {
+		t.Errorf("found %+v", found)
+	}
+}

@@ -131,7 +131,7 @@ func serverRisks(r *Report) (list []Fault) {
 }
 
 func productionUnchecked(r *Report) []string {
-	reasons := historyUnchecked(r)
+	reasons := append(historyUnchecked(r), needsAdmin(r)...)
 	refused := slices.ContainsFunc(r.Primary, func(c *pb.Preflight) bool { return c.Name == stream.NeedPassword })
 	if r.PrimaryError != "" || refused {
 		reasons = append(reasons, "the "+followed(r)+" could not be asked for the role's grants")

@@ -25,11 +25,26 @@ func silentNodes(r *Report) (reasons []string) {
 	return reasons
 }
 
+func needsAdmin(r *Report) []string {
+	if r.Restricted {
+		return []string{"this requires an admin's certificate"}
+	}
+	return nil
+}
+
+// mountsUnchecked concerns tornPageFaults and asynchronousFaults.
+func mountsUnchecked(r *Report) []string {
+	if r.Restricted {
+		return []string{"the mounts report no fault, but checking the primary's settings for them requires an admin's certificate"}
+	}
+	return nil
+}
+
 func primaryUnchecked(r *Report) []string {
 	if r.Status.GetFollow().GetState() == "connecting" {
 		return []string{"the node is still connecting to the primary"}
 	}
-	return nil
+	return needsAdmin(r)
 }
 
 func slotsUnchecked(r *Report) []string {
@@ -66,14 +81,14 @@ func storeUnchecked(r *Report) (reasons []string) {
 			reasons = append(reasons, "node "+n.Name+" did not report")
 		case r.Stores[i].NodeError != "":
 			reasons = append(reasons, "node "+n.Name+" could not be queried from this machine: "+r.Stores[i].NodeError)
-		case !r.Stores[i].Absent && !r.Stores[i].Examined:
+		case !r.Stores[i].Absent && !r.Stores[i].Examined && !r.Restricted:
 			reasons = append(reasons, "node "+n.Name+" runs a release that does not test the object store's capabilities")
 		}
 	}
 	if !hasStore(r) && len(reasons) == 0 {
 		return []string{"no node has an object store (--store), so there is no backup: the history exists only on the nodes' disks"}
 	}
-	return reasons
+	return append(reasons, needsAdmin(r)...)
 }
 
 // leaderArchive is the state of the WAL archive, or nil if the leader has not read it yet.

@@ -1,18 +1,18 @@
 package main
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"io"
 
 	"github.com/spf13/cobra"
 
+	"everpage/cmd/takeover"
 	"everpage/pageapi"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 )
 
-const giveUpAdvice = "\nif the canceled directory is mounted, the nodes retain its pages until you run on its machine: everpage restore DIR --unmount --force"
+const giveUpAdvice = "\nif a server has run on the canceled directory and it is mounted, the nodes retain its pages until you run on its machine: everpage restore DIR --unmount --force"
 
 func newHistoryGiveBack(g *globals) *cobra.Command {
 	return &cobra.Command{
@@ -27,7 +27,7 @@ committed. Stop that server, and remove the directory; a mount needs "everpage r
 		Example: "  everpage history give-back k3vq7xw2hm5a",
 		Args:    cobra.ExactArgs(1),
 		RunE: g.connected(func(cmd *cobra.Command, args []string, client *pageapi.Client) error {
-			outcome, err := giveBack(cmd.Context(), client, &pb.GiveBackRequest{Id: args[0]})
+			outcome, err := takeover.GiveBack(cmd.Context(), client, args[0], false)
 			if err != nil {
 				return err
 			}
@@ -40,17 +40,6 @@ committed. Stop that server, and remove the directory; a mount needs "everpage r
 			})
 		}),
 	}
-}
-
-func giveBack(ctx context.Context, client *pageapi.Client, req *pb.GiveBackRequest) (*pb.TakeOverOutcome, error) {
-	ctx, cancel := context.WithTimeout(ctx, fenceTimeout)
-	defer cancel()
-	admin, address, err := client.Admin(ctx)
-	if err != nil {
-		return nil, err
-	}
-	outcome, err := admin.GiveBack(ctx, req)
-	return outcome, pageapi.CallError(address, err)
 }
 
 func describeGiveBack(outcome *pb.TakeOverOutcome) string {

@@ -12,6 +12,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"everpage/cmd/clone"
 	"everpage/cmd/everpage/internal/replace"
 	"everpage/cmd/internal/values"
 	"everpage/cmd/target"
@@ -61,9 +62,10 @@ DIR available again, and no server can start on it before that. Once a take-over
 primary on DIR, the mount stops its server, and --remount fails unless --allow-replaced is given.
 
 With --disk a mounted server stays within that size, and always reads its other pages from the
-nodes. The size must exceed four times max_wal_size. A primary requires --take-over and an object
-store. A standby fetches all pages once it is promoted, unless it has --keep-limit. With --remount,
---disk changes the size while the server runs; "all" fetches all pages and cannot be undone.
+nodes. A primary requires --take-over and an object store, and gets smaller WAL settings unless the
+size exceeds four times max_wal_size. A standby requires that size, and fetches all pages once it is
+promoted, unless it has --keep-limit. With --remount, --disk changes the size while the server runs;
+"all" fetches all pages and cannot be undone.
 
 A damaged page makes the command fail, except with --mount, where only reads of that page fail.
 --salvage first reads all pages, and writes zeros for those whose damage is proven. It lists them
@@ -82,7 +84,8 @@ DIR, or of the directory in which DIR is created.` + restoreFromStoreHelp,
   everpage restore /srv/postgres --in-place --replace
   everpage restore /srv/standby --standby --primary 'host=db.example user=replicator'
   everpage restore /srv/postgres --in-place --take-over --mount
-  everpage restore /srv/postgres --in-place --take-over --mount --disk 100GB
+  everpage restore /srv/postgres --in-place --take-over --mount --disk 100GB --dry-run
+  everpage restore /srv/postgres --in-place --take-over --mount --disk 100GB --advertise db2:5432
   everpage restore /srv/postgres --remount --disk 200GB
   everpage restore /srv/reports --standby --mount --disk 20GB --primary 'host=db.example'
   everpage restore /srv/copy --from-store s3://backups/everpage --store-key-file store.keys
@@ -90,6 +93,9 @@ DIR, or of the directory in which DIR is created.` + restoreFromStoreHelp,
 		Args: cobra.ExactArgs(1),
 		PreRunE: func(cmd *cobra.Command, args []string) error {
 			r.dir = args[0]
+			if r.dryRun && (r.remount || r.unmount || r.replace || cmd.Flags().Changed(fromStoreFlag)) {
+				return usageError{errors.New("--dry-run cannot be used with --remount, --unmount, --replace or --from-store")}
+			}
 			if err := r.checkReplaceFlags(); err != nil {
 				return usageError{err}
 			}
@@ -127,6 +133,8 @@ DIR, or of the directory in which DIR is created.` + restoreFromStoreHelp,
 	c.Flags().StringVar(&r.primary, "primary", "", "with --standby: `conninfo` with which the standby connects to the primary")
 	c.Flags().BoolVar(&r.allowSortOrder, allowSortOrderFlag, false, "with --in-place or --standby: proceed although this machine sorts text differently from the primary")
 	commandLineOnly(c.Flags(), allowSortOrderFlag)
+	c.Flags().BoolVar(&r.dryRun, "dry-run", false, "change nothing, and report all refusals and warnings; the old primary may still be running")
+	commandLineOnly(c.Flags(), "dry-run")
 	c.Flags().BoolVar(&r.scan, "scan", false, "read all pages first, to report unreadable relations before anything is written")
 	c.Flags().IntVar(&r.workers, "jobs", 4, "`number` of large files to fetch in parallel; the same number of workers fetch small files")
 	return c
@@ -195,8 +203,17 @@ type restore struct {
 	allowSortOrder bool
 	sortWarning    *sortWarning // nil if no difference was found
 
-	configWarnings []string
+	captureWarnings []string // about the configuration files that the nodes have captured
+	configWarnings  []string
+
+	dryRun     bool
+	absent     absentDirs
+	succession *succession // nil without --take-over
+	trialBytes int64       // the size of its directory
 }
+
+// isCleanMove reports whether the command has fenced a primary that was shut down cleanly.
+func (r *restore) isCleanMove() bool { return r.succession != nil && r.succession.Fence.GetClean() }
 
 // restored is what the command prints.
 type restored struct {
@@ -256,6 +273,9 @@ func (r *restore) write(ctx context.Context, point target.Point, dir string, own
 	if r.inPlace {
 		keep = inPlaceLease
 	}
+	if r.succession != nil {
+		options.Inheritance = r.inherit(ctx, src, dir)
+	}
 	tree, err := r.client.PlanDirectory(ctx, src, options, keep)
 	if err != nil {
 		return nil, err
@@ -264,6 +284,9 @@ func (r *restore) write(ctx context.Context, point target.Point, dir string, own
 		if err := r.g.backup.CheckPlan(ctx, tree); err != nil {
 			return nil, err
 		}
+	}
+	if r.succession != nil {
+		tree.Notes = append(tree.Notes, r.succession.legacy.Notes...)
 	}
 	r.carryFreeSpace(ctx, src, tree)
 	result := &written{tree: tree, resolution: point.Resolution}
@@ -288,6 +311,9 @@ func (r *restore) releaseLeases() {
 func (r *restore) runConnected(cmd *cobra.Command, args []string) error {
 	return r.g.connected(func(cmd *cobra.Command, _ []string, client *pageapi.Client) error {
 		r.client = client
+		if r.dryRun {
+			return r.runDry(cmd.Context(), cmd.OutOrStdout())
+		}
 		return r.run(cmd.Context(), cmd.OutOrStdout())
 	})(cmd, args)
 }
@@ -307,8 +333,10 @@ func (r *restore) run(ctx context.Context, w io.Writer) error {
 	if r.takeOver {
 		write = r.writeAsSuccessor
 	}
+	r.absent.watch(dir, clone.OverlayOf(dir), r.walDir)
 	result, err := write(ctx, point, dir, owner)
 	if err != nil {
+		r.absent.removeEmpty()
 		return r.adviseOnDamage(err)
 	}
 	tree, resolution := result.tree, result.resolution
@@ -334,7 +362,7 @@ func (r *restore) run(ctx context.Context, w io.Writer) error {
 	if r.g.backup != nil {
 		v.Notes = append(v.Notes, unreservedNote(tree))
 	}
-	v.ConfigurationWarnings = r.configWarnings
+	v.ConfigurationWarnings = r.settingsWarnings(ctx, tree, dir)
 	r.addDamage(&v, tree)
 	for _, m := range tree.Missing {
 		v.Missing = append(v.Missing, fmt.Sprintf("%s %s (%s): %v", m.Kind, m.Name, m.Path, m.Err))
@@ -393,10 +421,14 @@ func printRestored(w io.Writer, v restored) error {
 		verb = "mounted"
 	}
 	fmt.Fprintf(w, "%s PostgreSQL %d at %s to %s: %d files, %s in %.1f s, timeline %d\n", verb, v.Major, v.LSN, v.Dir, v.Files, values.Size(v.Bytes), v.Seconds, v.Timeline)
-	if v.Last != nil {
-		fmt.Fprintf(w, "the last %s included is transaction %d at %s\n", v.Last.Kind, v.Last.XID, values.Time(pg.Timestamp(v.Last.Time)))
+	if v.TakeOver != nil && v.TakeOver.Clean {
+		printMoveSteps(w, v.Steps, v.TakeOver.keptText())
+	} else {
+		if v.Last != nil {
+			fmt.Fprintf(w, "the last %s included is transaction %d at %s\n", v.Last.Kind, v.Last.XID, values.Time(pg.Timestamp(v.Last.Time)))
+		}
+		printRestoreSteps(w, v.Steps)
 	}
-	printRestoreSteps(w, v.Steps)
 	for _, m := range v.Missing {
 		fmt.Fprintln(w, "omitted:", m)
 	}

@@ -10,8 +10,9 @@ import (
 	"everpage/cmd/clone"
 	"everpage/cmd/internal/hint"
 	"everpage/cmd/internal/values"
+	"everpage/pageapi/datadir"
 	"everpage/pageapi/overlay"
-	pb "everpage/pageapi/pagepb/everpage/v1"
+	"everpage/wal/pg"
 )
 
 // diskFlags are the flags of restore that limit the size of a mounted directory.
@@ -19,8 +20,6 @@ type diskFlags struct {
 	disk      int64  // 0: no limit
 	diskText  string // as given; empty without the flag
 	keepLimit bool
-
-	inheritsLimit bool // as in clone.Restore
 }
 
 // allPages is the value of --disk that ends a limit.
@@ -71,32 +70,19 @@ func (r *restore) checkDiskFlags() error {
 // keepsLimit reports whether a new directory evicts pages even while its server is a primary.
 func (r *restore) keepsLimit() bool { return r.disk > 0 && (r.inPlace || r.keepLimit) }
 
-// inheritLimit lets a take-over keep a limit that the primary's settings have outgrown. They cannot be changed if it is lost.
-func (r *restore) inheritLimit(ctx context.Context, settings map[string]string) error {
-	if r.disk == 0 || clone.LimitWarning(r.disk, settings) == "" {
-		return nil
+// fitWAL returns the datadir.Options.Overrides that give a small primary WAL settings within its limit. Its predecessor is
+// stopped or lost by then, so nobody else could change them.
+func (r *restore) fitWAL(segmentSize uint32) (func(map[string]string) []datadir.Override, error) {
+	if r.disk == 0 || !r.takeOver {
+		return nil, nil
 	}
-	status, err := r.sourceStatus(ctx)
-	if err != nil {
-		return fmt.Errorf("could not compare --disk with the primary's limit: %w", err)
+	if least := clone.LeastDisk(segmentSize); r.disk < least {
+		return nil, fmt.Errorf("--disk %s is too small even for the lowest max_wal_size, which is two segments of %s: specify at least %dMB",
+			pg.PrettySize(r.disk), pg.PrettySize(int64(segmentSize)), least>>20)
 	}
-	r.inheritsLimit = hasPrimaryWithin(status, r.disk)
-	return nil
-}
-
-// hasPrimaryWithin reports whether the source's primary is a mount with at most a limit.
-func hasPrimaryWithin(status *pb.StatusResponse, limit int64) bool {
-	timeline := status.GetFollow().GetTimeline() // 0 if the node does not know it
-	for _, l := range status.Leases {
-		m := l.Mount.GetReport()
-		if m.GetRole() != "primary" || !m.KeepsLimit || l.Mount.Superseded {
-			continue
-		}
-		if m.LimitBytes <= limit && (timeline == 0 || m.Timeline == timeline) {
-			return true
-		}
-	}
-	return false
+	return func(settings map[string]string) []datadir.Override {
+		return clone.FitWAL(r.disk, segmentSize, settings)
+	}, nil
 }
 
 // applyLimit carries out --disk for a directory that --remount has made available, and returns its limit.

@@ -6,32 +6,7 @@ import (
 	"testing"
 
 	"everpage/cmd/clone"
-	pb "everpage/pageapi/pagepb/everpage/v1"
 )
-
-func TestOnlyThePrimarysLimitIsInherited(t *testing.T) {
-	var m *pb.MountStatus
-	for name, c := range map[string]struct {
-		change func()
-		want   bool
-	}{
-		"same":       {func() {}, true},
-		"smaller":    {func() { m.Report.LimitBytes-- }, true},
-		"larger":     {func() { m.Report.LimitBytes++ }, false},
-		"no limit":   {func() { m.Report.KeepsLimit = false }, false},
-		"standby":    {func() { m.Report.Role = "standby" }, false},
-		"superseded": {func() { m.Superseded = true }, false},
-		"given back": {func() { m.Report.Timeline++ }, false},
-		"no mount":   {func() { m = nil }, false},
-	} {
-		m = &pb.MountStatus{Report: &pb.MountReport{Role: "primary", KeepsLimit: true, Timeline: 2, LimitBytes: 100}}
-		c.change()
-		status := &pb.StatusResponse{Follow: &pb.FollowStatus{Timeline: 2}, Leases: []*pb.LeaseStatus{{Mount: m}}}
-		if got := hasPrimaryWithin(status, 100); got != c.want {
-			t.Errorf("%s: got %t", name, got)
-		}
-	}
-}
 
 func TestRemountPrintsNoTotalWithALimit(t *testing.T) {
 	for limit, want := range map[int64]string{0: "for 147 MB of 147 MB\n", 96 << 20: "for 147 MB; its limit"} {

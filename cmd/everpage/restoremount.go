@@ -86,7 +86,9 @@ func realPath(dir string) (string, error) {
 func (r *restore) describeMount(dir string, o owner) clone.Restore {
 	m := clone.Restore{Dir: dir, Servers: strings.Split(r.g.server, ","), Access: r.g.access, Role: pageapi.MountCopy, Disk: r.disk}
 	m.KeepsLimit = r.keepsLimit()
-	m.InheritsLimit = r.inheritsLimit
+	if r.succession != nil {
+		m.MountID = r.succession.mountID
+	}
 	m.Account = clone.Account{UID: os.Geteuid(), GID: os.Getegid()}
 	if o.Owner != nil {
 		m.Account = clone.Account{UID: o.UID, GID: o.GID}
@@ -124,15 +126,20 @@ func (r *restore) prepare(ctx context.Context) (dir string, o owner, err error) 
 	if err != nil {
 		return "", o, err
 	}
-	o, err = ownerOf(dir)
+	o, err = r.chooseOwner(dir)
+	return dir, o, err
+}
+
+func (r *restore) chooseOwner(dir string) (owner, error) {
+	o, err := ownerOf(dir)
 	if err != nil || o.Owner != nil || !r.mount || os.Geteuid() != 0 {
-		return dir, o, err
+		return o, err
 	}
 	account, err := clone.AccountOf("") // a mount's owner cannot be changed afterwards
 	if err != nil {
-		return "", o, fmt.Errorf("PostgreSQL cannot run as root: create %s first, for the account that will run the server", dir)
+		return o, fmt.Errorf("PostgreSQL cannot run as root: create %s first, for the account that will run the server", dir)
 	}
-	return dir, owner{Owner: &datadir.Owner{UID: account.UID, GID: account.GID}}, nil
+	return owner{Owner: &datadir.Owner{UID: account.UID, GID: account.GID}}, nil
 }
 
 // mountNotes describe a new mount.
@@ -159,14 +166,10 @@ func (r *restore) mountTree(ctx context.Context, tree *datadir.Tree, dir string,
 	command := r.commandFor(dir)
 	notes.addUnprinted(fmt.Sprintf("the data is stored in %s; after a reboot, %s mounts it again, and so does: %s --remount",
 		clone.OverlayOf(dir), supervisorService(r.clones), command))
-	notes.all = append(notes.all, r.dependenceNote(command))
-	if r.keepsLimit() {
-		if warning := clone.LimitWarning(r.disk, tree.Settings); warning != "" {
-			r.configWarnings = append(r.configWarnings, warning)
-		}
-		if warning := clone.SlotWarning(dir, r.disk, tree.Settings); warning != "" {
-			r.configWarnings = append(r.configWarnings, warning)
-		}
+	if r.isCleanMove() && r.keepsLimit() { // so did its predecessor
+		notes.addUnprinted(r.dependenceNote(command))
+	} else {
+		notes.all = append(notes.all, r.dependenceNote(command))
 	}
 	if r.standby { // it has nothing that its primary lacks
 		return notes, nil

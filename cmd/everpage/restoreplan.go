@@ -12,6 +12,7 @@ import (
 
 	"everpage/cmd/clone"
 	"everpage/cmd/internal/hint"
+	"everpage/cmd/takeover"
 	"everpage/cmd/target"
 	"everpage/pageapi"
 	"everpage/pageapi/datadir"
@@ -122,7 +123,9 @@ func (r *restore) examine(ctx context.Context, point *target.Point, dir string) 
 	if r.disk > 0 {
 		o.WALKeepSize = clone.WALKeepSize(r.disk)
 	}
-	return src, o, nil
+	o.TablespaceTarget = r.absent.watchTablespaces(o.TablespaceTarget)
+	o.Overrides, err = r.fitWAL(src.SegmentSize())
+	return src, o, err
 }
 
 // pin keeps a position readable until the command ends. The lease of a take-over's trial holds the later history too, and
@@ -142,9 +145,9 @@ func (r *restore) pin(ctx context.Context, pos pageapi.Position) error {
 
 // checkSnapshot runs the checks that may take long. Those of a take-over's trial stand for its slightly later position.
 func (r *restore) checkSnapshot(ctx context.Context, src *pageapi.Snapshot, cluster *datadir.Cluster) error {
-	r.configWarnings = r.configurationWarnings(cluster)
+	r.captureWarnings = r.configurationWarnings(cluster)
 	if r.needsConfigurationAge(cluster) {
-		r.configWarnings = append(r.configWarnings, r.configurationAge(ctx)...)
+		r.captureWarnings = append(r.captureWarnings, r.configurationAge(ctx)...)
 	}
 	if r.standby && r.mount && !cluster.Control.Copy.FullPageWrites {
 		r.configWarnings = append(r.configWarnings, "the primary has full_page_writes off, so this standby cannot repair a page that its mount "+
@@ -157,6 +160,33 @@ func (r *restore) checkSnapshot(ctx context.Context, src *pageapi.Snapshot, clus
 		return r.scanAll(ctx, src)
 	}
 	return nil
+}
+
+// settingsWarnings returns all warnings about the configuration of a planned directory.
+func (r *restore) settingsWarnings(ctx context.Context, tree *datadir.Tree, dir string) (warnings []string) {
+	switch {
+	case tree.InheritsConfiguration:
+	case r.inheritsSomeConfiguration() && len(r.captureWarnings) > 0:
+		warnings = append(warnings, "the old primary has read configuration files outside of its directory, and for these, "+
+			strings.Join(r.captureWarnings, "; "))
+	default:
+		warnings = append(warnings, r.captureWarnings...)
+	}
+	warnings = append(warnings, r.configWarnings...)
+	if r.inPlace || r.standby {
+		warnings = append(warnings, takeover.ListenWarnings(ctx, tree.Settings, r.advertise)...)
+	}
+	if !r.keepsLimit() {
+		return warnings
+	}
+	if warning := clone.SlotWarning(dir, r.disk, tree.Settings); warning != "" {
+		warnings = append(warnings, warning)
+	}
+	return warnings
+}
+
+func (r *restore) inheritsSomeConfiguration() bool {
+	return r.succession != nil && r.succession.legacy != nil && r.succession.legacy.Configuration != nil
 }
 
 // needsConfigurationAge reports whether a successor of main's primary may lack the last changes of its configuration.

@@ -22,6 +22,24 @@ import (
 type restoreStep struct {
 	Text    string `json:"text"`
 	Command string `json:"command,omitempty"`
+
+	routine bool // whoever moves a mounted primary knows it
+}
+
+// printMoveSteps is printRestoreSteps after a clean move, with a line for each step. The first one says that nothing is lost,
+// and gets what was kept.
+func printMoveSteps(w io.Writer, steps []restoreStep, kept string) {
+	for i, step := range steps {
+		switch {
+		case step.routine:
+		case i == 0 && kept != "":
+			fmt.Fprintf(w, "%s; %s\n", step.Text, kept)
+		case step.Command == "":
+			fmt.Fprintln(w, step.Text)
+		default:
+			fmt.Fprintf(w, "%s: %s\n", step.Text, step.Command)
+		}
+	}
 }
 
 func printRestoreSteps(w io.Writer, steps []restoreStep) {
@@ -48,19 +66,21 @@ func (r *restore) steps(ctx context.Context, v *restored, tree *datadir.Tree, o 
 		steps = append(steps, restoreStep{Text: text})
 	}
 	if belongsToRoot(o) && r.composeService == "" { // the image's entrypoint changes the owner
-		steps = append(steps, restoreStep{"give the files to postgres, because PostgreSQL does not run as root", chownCommand(tree, v.Dir)})
+		steps = append(steps, restoreStep{Text: "give the files to postgres, because PostgreSQL does not run as root", Command: chownCommand(tree, v.Dir)})
 	}
 	steps = append(steps, r.startStep(ctx, v, o))
 	if v.SortOrder != nil && len(v.SortOrder.Steps) > 0 {
 		steps = append(steps, restoreStep{Text: "before clients connect, rebuild the indexes that the warning below lists"})
 	}
-	if r.inPlace && !r.replace && v.Salvage == nil {
-		steps = append(steps, restoreStep{"if the server has another address than the old primary, tell the nodes", r.g.hint("everpage attach CONNINFO")})
+	advertised := v.TakeOver != nil && v.TakeOver.Address != ""
+	if r.inPlace && !r.replace && v.Salvage == nil && !advertised {
+		const text = "if the server has another address than the old primary, tell the nodes"
+		steps = append(steps, restoreStep{Text: text, Command: r.g.hint("everpage attach CONNINFO")})
 	}
 	if r.mount {
 		text := fmt.Sprintf("never change %s, which has the data; after a reboot, %s mounts it again, and so does",
 			clone.OverlayOf(v.Dir), supervisorService(r.clones))
-		steps = append(steps, restoreStep{text, r.commandFor(v.Dir) + " --remount"})
+		steps = append(steps, restoreStep{Text: text, Command: r.commandFor(v.Dir) + " --remount", routine: true})
 	}
 	return steps
 }

@@ -2,7 +2,6 @@ package main
 
 import (
 	"context"
-	"crypto/rand"
 	"errors"
 	"fmt"
 	"io"
@@ -11,25 +10,23 @@ import (
 	"path/filepath"
 	"strings"
 	"syscall"
-	"time"
 
 	"github.com/spf13/pflag"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 
 	"everpage/cluster/pki"
 	"everpage/cmd/clone"
 	"everpage/cmd/internal/hint"
 	"everpage/cmd/internal/session"
+	"everpage/cmd/takeover"
 	"everpage/cmd/target"
 	"everpage/pageapi"
 	"everpage/pageapi/datadir"
-	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal/pg"
+	"everpage/wal/stream"
 )
 
 // This file has what restore does differently with --take-over. The primary's commits wait from the fence on, so the
-// restore is first tried without writing it, and any later failure lifts the fence.
+// restore is first tried without writing it.
 
 const restoreTakeOverHelp = `
 
@@ -37,28 +34,37 @@ With --take-over the nodes first stop acknowledging the old primary, so that the
 commit that they have confirmed, and then follow only the copy. The command refuses if commits could
 be lost, unless a recovery target accepts that. Without --mount it also refuses while the primary
 answers. It requires the admin role. Stop the old primary in any case: the fence does not hold back
-asynchronous commits. Until the copy is followed, "everpage history give-back" lifts the fence.`
-
-// fenceTimeout bounds each call of a take-over. The node waits for silent nodes twice.
-const fenceTimeout = time.Minute
+asynchronous commits. Until the copy is followed, "everpage history give-back" lifts the fence.
+--advertise tells the nodes where the copy will run. If a primary with --disk was shut down cleanly,
+the copy also gets its configuration files, replication slots and statistics.`
 
 type takeOverFlags struct {
 	takeOver     bool
 	takeOverCert string
+	advertise    string
 }
 
 func (t *takeOverFlags) flags(f *pflag.FlagSet) {
 	f.BoolVar(&t.takeOver, "take-over", false, "with --in-place: fence the old primary first, so that no confirmed commit is left behind")
 	f.StringVar(&t.takeOverCert, "take-over-cert", "", "with --take-over: `file` with an admin's certificate and key, used only for the fence (default: --tls-cert)")
-	commandLineOnly(f, "take-over", "take-over-cert")
+	f.StringVar(&t.advertise, "advertise", "", "with --take-over: `host:port` at which the nodes will find the new server, with the same role and password")
+	commandLineOnly(f, "take-over", "take-over-cert", "advertise")
 }
 
-func (t *takeOverFlags) check(inPlace bool) error {
+func (t *takeOverFlags) check(inPlace bool) (err error) {
 	switch {
 	case t.takeOver && !inPlace:
 		return errors.New("--take-over requires --in-place")
 	case t.takeOverCert != "" && !t.takeOver:
 		return errors.New("--take-over-cert requires --take-over")
+	case t.advertise == "":
+		return nil
+	case !t.takeOver:
+		return errors.New("--advertise requires --take-over")
+	}
+	t.advertise, err = stream.ParseAddress(t.advertise)
+	if err != nil {
+		return fmt.Errorf("--advertise: %w", err)
 	}
 	return nil
 }
@@ -68,18 +74,28 @@ type takenOver struct {
 	ID             string   `json:"id"`
 	PrimaryAnswers bool     `json:"old_primary_answers"`
 	Clean          bool     `json:"clean"` // the directory provably has all commits of the old primary
+	Address        string   `json:"address,omitempty"`
+	Slots          []string `json:"slots"`
+	LostSlots      []string `json:"lost_slots"`
 	Warnings       []string `json:"warnings"`
 	GiveBackWith   string   `json:"give_back_with"`
+
+	kept []string // as in takeover.Legacy
 }
 
-// fence is a take-over in progress.
-type fence struct {
-	takenOver
-	client *pageapi.Client // has the right to attach
+// succession is a take-over of this command.
+type succession struct {
+	takeover.TakeOver
+	mountID      string
+	giveBackWith string
+	legacy       *takeover.Legacy // nil until the fence is raised
 }
 
-// newFence does not contact the cluster. The caller closes the fence's client.
-func (r *restore) newFence() (*fence, error) {
+// newSuccession does not contact the cluster. The caller closes the result.
+func (r *restore) newSuccession(ctx context.Context, dir string) (*succession, error) {
+	if label := r.g.currentLabel(ctx); label != "main" {
+		return nil, fmt.Errorf("%s has no primary that could be taken over: omit --take-over and --in-place", label)
+	}
 	admin := *r.g
 	if r.takeOverCert != "" {
 		path, err := filepath.Abs(r.takeOverCert) // the printed command may be run in another directory
@@ -96,23 +112,32 @@ func (r *restore) newFence() (*fence, error) {
 	if err != nil {
 		return nil, err
 	}
-	f := &fence{client: client}
-	f.ID = strings.ToLower(rand.Text()[:12])
-	f.Warnings = []string{}
-	f.GiveBackWith = r.g.hint("everpage history give-back "+f.ID) + " --server " + hint.Quote(r.g.server) + admin.accessFlags()
-	return f, nil
+	machine, _ := os.Hostname() // for display only
+	s := &succession{}
+	s.Admin = client
+	s.Request = takeover.Request{
+		Holder: machine + ":" + dir, Address: r.advertise, HasTarget: !r.purpose.Latest, Mount: r.mount, KeepsLimit: r.keepsLimit(),
+	}
+	s.ID, s.mountID = takeover.NewID()
+	s.giveBackWith = r.g.hint("everpage history give-back "+s.ID) + " --server " + hint.Quote(r.g.server) + admin.accessFlags()
+	return s, nil
+}
+
+func (s *succession) close() {
+	if s.legacy != nil {
+		s.legacy.Close()
+	}
+	s.Admin.Close()
 }
 
 // writeAsSuccessor is write behind a fence.
-func (r *restore) writeAsSuccessor(ctx context.Context, point target.Point, dir string, o owner) (*written, error) {
-	if label := r.g.currentLabel(ctx); label != "main" {
-		return nil, fmt.Errorf("%s has no primary that could be taken over: omit --take-over and --in-place", label)
-	}
-	f, err := r.newFence()
+func (r *restore) writeAsSuccessor(ctx context.Context, point target.Point, dir string, o owner) (result *written, err error) {
+	r.succession, err = r.newSuccession(ctx, dir)
 	if err != nil {
 		return nil, err
 	}
-	defer f.client.Close()
+	s := r.succession
+	defer s.close()
 	if err := r.tryRestore(ctx, point, dir, o); err != nil {
 		return nil, err
 	}
@@ -122,38 +147,22 @@ func (r *restore) writeAsSuccessor(ctx context.Context, point target.Point, dir 
 		ctx, stop = signal.NotifyContext(ctx, syscall.SIGHUP)
 		defer stop()
 	}
-	machine, _ := os.Hostname() // for display only
-	fenced, err := f.raise(ctx, &pb.TakeOverRequest{
-		Id: f.ID, Holder: pg.Text(machine + ":" + dir), HasTarget: !r.purpose.Latest, Mount: r.mount, KeepsLimit: r.keepsLimit(),
+	err = s.Run(ctx, func(ctx context.Context) (err error) {
+		r.purpose.TakeOver = s.ID
+		if r.purpose.Latest {
+			end := target.Spec{LSN: pg.LSN(s.Fence.EndLsn).String(), Branch: fmt.Sprint(s.Fence.Branch)}
+			point, err = r.g.targets(r.client, "restore").Resolve(ctx, end)
+			if err != nil {
+				return err
+			}
+		}
+		result, err = r.write(ctx, point, dir, o)
+		return err
 	})
 	if err != nil {
-		return nil, err
+		return nil, s.explain(ctx, err, dir)
 	}
-	r.purpose.TakeOver = f.ID
-	if r.purpose.Latest {
-		end := target.Spec{LSN: pg.LSN(fenced.EndLsn).String(), Branch: fmt.Sprint(fenced.Branch)}
-		point, err = r.g.targets(r.client, "restore").Resolve(ctx, end)
-		if err != nil {
-			return nil, f.lift(ctx, err)
-		}
-	}
-	result, err := r.write(ctx, point, dir, o)
-	if err != nil {
-		return nil, f.lift(ctx, err)
-	}
-	if err := f.confirm(ctx); err != nil {
-		if r.mount {
-			return nil, fmt.Errorf("%s must not be started, and can be given up with --unmount --force: %w", dir, err)
-		}
-		return nil, fmt.Errorf("%s must not be started, and can be removed: %w", dir, err)
-	}
-
-	const name = "synchronous_standby_names"
-	if last, own := fenced.Setting, result.tree.Settings[name]; last != nil && *last != own {
-		f.Warnings = append(f.Warnings, fmt.Sprintf("%s is '%s' in this directory, unlike what the nodes last read on the old primary; "+
-			"unless you have just changed it, before clients connect, run: ALTER SYSTEM SET %[1]s = %[3]s; SELECT pg_reload_conf();", name, own, session.Literal(*last)))
-	}
-	result.takenOver = &f.takenOver
+	result.takenOver = s.describe(result.tree)
 	return result, nil
 }
 
@@ -167,71 +176,54 @@ func (r *restore) tryRestore(ctx context.Context, point target.Point, dir string
 	if err != nil {
 		return err
 	}
+	r.trialBytes = tree.Bytes
 	if !r.mount {
 		return datadir.Prepare(tree, dir, o.Owner)
-	}
-	if err := r.inheritLimit(ctx, tree.Settings); err != nil {
-		return err
 	}
 	return supervised(r.home, func(s *clone.Client) error { return s.PrepareRestore(ctx, r.describeMount(dir, o), tree) })
 }
 
-// raise fences the primary. After an error there is no fence, unless the error says so.
-func (f *fence) raise(ctx context.Context, req *pb.TakeOverRequest) (*pb.TakeOverResponse, error) {
-	ctx, cancel := context.WithTimeout(ctx, fenceTimeout)
-	defer cancel()
-	admin, address, err := f.client.Admin(ctx)
-	if err != nil {
-		return nil, err
+// inherit returns what the successor gets from the old primary's directory. dir exists since the trial.
+func (r *restore) inherit(ctx context.Context, src *pageapi.Snapshot, dir string) *datadir.Inheritance {
+	space := takeover.Space{Dir: dir, Reserved: r.trialBytes + clone.RoomForWrites}
+	if r.disk > 0 {
+		space.Reserved = r.disk
 	}
-	resp, err := admin.TakeOver(ctx, req)
-	switch status.Code(err) {
-	case codes.OK:
-	case codes.Unimplemented:
-		return nil, fmt.Errorf("node %s runs a release before 0.7, which cannot fence a primary; upgrade it, or stop the primary and omit --take-over", address)
-	case codes.PermissionDenied:
-		return nil, fmt.Errorf("%w; specify an admin's certificate with --take-over-cert", pageapi.CallError(address, err))
-	case codes.FailedPrecondition, codes.InvalidArgument:
-		return nil, pageapi.CallError(address, err)
-	default:
-		return nil, f.lift(ctx, pageapi.CallError(address, err))
-	}
-	f.PrimaryAnswers = resp.PrimaryAnswers
-	f.Clean = resp.Clean
-	f.Warnings = append(f.Warnings, resp.Warnings...)
-	return resp, nil
+	r.succession.legacy = r.succession.Inherit(ctx, r.client, src, space)
+	return &r.succession.legacy.Inheritance
 }
 
-// lift gives the history back after a failure, even an interrupt, and adds the outcome to that failure.
-func (f *fence) lift(ctx context.Context, failure error) error {
-	failure = ended(ctx, failure) // otherwise the whole message would be replaced
-	outcome, err := giveBack(context.WithoutCancel(ctx), f.client, &pb.GiveBackRequest{Id: f.ID, MayBeUnknown: true})
-	if err != nil {
-		return fmt.Errorf("%w\nThe primary may still be fenced (%v); run: %s", failure, err, f.GiveBackWith)
-	}
-	return fmt.Errorf("%w\n%s", failure, describeGiveBack(outcome))
-}
-
-// confirm fails only if the take-over is known to have been given back or replaced.
-func (f *fence) confirm(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, fenceTimeout)
-	defer cancel()
-	var outcome *pb.TakeOverOutcome
-	admin, address, err := f.client.Admin(ctx)
-	if err == nil {
-		outcome, err = admin.ConfirmTakeOver(ctx, &pb.ConfirmTakeOverRequest{Id: f.ID})
-	}
+// explain adds to a failure what has become of the fence and the directory.
+func (s *succession) explain(ctx context.Context, err error, dir string) error {
+	lifted, wasFenced := errors.AsType[*takeover.LiftedError](err)
 	switch {
-	case status.Code(err) == codes.FailedPrecondition:
-		return pageapi.CallError(address, err)
-	case err != nil:
-		f.Warnings = append(f.Warnings, fmt.Sprintf("could not confirm that the take-over is still pending, and recorded in the object store: %v",
-			pageapi.CallError(address, err)))
-	case outcome.Unstored != "":
-		f.Warnings = append(f.Warnings, "the object store could not be told of the fence, so a node that is recovered from it "+
-			"would acknowledge the old primary: "+outcome.Unstored)
+	case errors.Is(err, takeover.ErrRevoked) && s.Mount:
+		return fmt.Errorf("%w\n%s can be given up with --unmount --force", err, dir)
+	case errors.Is(err, takeover.ErrRevoked):
+		return fmt.Errorf("%w\n%s can be removed", err, dir)
+	case !wasFenced:
+		return err
 	}
-	return nil
+	failure := ended(ctx, lifted.Cause) // otherwise the whole message would be replaced
+	if lifted.LiftErr != nil {
+		return fmt.Errorf("%w\nThe primary may still be fenced (%v); run: %s", failure, lifted.LiftErr, s.giveBackWith)
+	}
+	return fmt.Errorf("%w\n%s", failure, describeGiveBack(lifted.Outcome))
+}
+
+// describe returns the outcome, or the prediction, for the successor's tree.
+func (s *succession) describe(tree *datadir.Tree) *takenOver {
+	t := &takenOver{
+		ID: s.ID, PrimaryAnswers: s.Fence.PrimaryAnswers, Clean: s.Fence.Clean, Address: s.Fence.Address, GiveBackWith: s.giveBackWith,
+		Slots: append([]string{}, s.legacy.Slots...), LostSlots: append([]string{}, s.legacy.LostSlots...), kept: s.legacy.Kept,
+	}
+	t.Warnings = append(append([]string{}, s.Warnings...), s.legacy.Warnings...)
+	const name = "synchronous_standby_names"
+	if last, own := s.Fence.Setting, tree.Settings[name]; last != nil && *last != own {
+		t.Warnings = append(t.Warnings, fmt.Sprintf("%s is '%s' in this directory, unlike what the nodes last read on the old primary; "+
+			"unless you have just changed it, before clients connect, run: ALTER SYSTEM SET %[1]s = %[3]s; SELECT pg_reload_conf();", name, own, session.Literal(*last)))
+	}
+	return t
 }
 
 // stopStep is the first step after a take-over.
@@ -243,6 +235,14 @@ func (t *takenOver) stopStep() restoreStep {
 		return restoreStep{Text: "the old primary is fenced, but still running; stop it now, in immediate mode, so that no waiting commit returns"}
 	}
 	return restoreStep{Text: "the old primary is fenced; make sure that it is stopped, and stays down"}
+}
+
+// keptText says what the successor inherits, or is empty.
+func (t *takenOver) keptText() string {
+	if len(t.kept) == 0 {
+		return ""
+	}
+	return "carried over: " + strings.Join(t.kept, ", ")
 }
 
 // print writes the warnings of a take-over, and the way back.

@@ -2,12 +2,14 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"strconv"
 
 	"github.com/spf13/cobra"
 
+	"everpage/cmd/doctor"
 	"everpage/cmd/everpage/internal/retain"
 	"everpage/cmd/internal/values"
 	"everpage/pageapi"
@@ -59,18 +61,30 @@ take, and estimate the same for 30 days later, at the WAL rate of the last week.
 }
 
 func newEndLease(g *globals) *cobra.Command {
-	var force bool
+	var force, replaced bool
 	cmd := &cobra.Command{
-		Use:   "end-lease NUMBER",
+		Use:   "end-lease {NUMBER | --replaced}",
 		Short: "Release a lease, so that its history can be deleted",
 		Long: `Release a lease, so that garbage collection can delete the history that it retains.
 "everpage status" lists the leases. Only the owner of a lease or an admin can release it.
 
 Use this for a clone whose machine no longer exists. A clone that is still running can lose the
-pages that it has not fetched yet. The lease of a mounted data directory requires --force.`,
-		Example: "  everpage retention end-lease 12",
-		Args:    cobra.ExactArgs(1),
+pages that it has not fetched yet. The lease of a mounted data directory requires --force.
+
+--replaced releases the leases of all mounted primaries that a take-over has replaced, except for
+one that has found pages that differ from the nodes'.`,
+		Example: `  everpage retention end-lease 12
+  everpage retention end-lease --replaced --force`,
+		Args: cobra.MaximumNArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
+			switch {
+			case replaced == (len(args) == 1):
+				return usageError{errors.New(`specify either a lease number, as shown by "everpage status", or --replaced`)}
+			case replaced && !force:
+				return usageError{errors.New("--replaced requires --force, because these directories may have changes that their successors lack")}
+			case replaced:
+				return g.withClient(cmd.Context(), endReplacedLeases)
+			}
 			id, err := strconv.ParseUint(args[0], 10, 64)
 			if err != nil || id == 0 {
 				return usageError{fmt.Errorf(`invalid lease %q: specify a lease number, as shown by "everpage status"`, args[0])}
@@ -80,15 +94,12 @@ pages that it has not fetched yet. The lease of a mounted data directory require
 				if !force || pageapi.CodeOf(err) != pageapi.Denied {
 					return err
 				}
-				admin, address, err := c.Admin(ctx)
-				if err != nil {
-					return err
-				}
-				_, err = admin.ReleaseMount(ctx, &pb.ReleaseMountRequest{Lease: id})
-				return pageapi.CallError(address, err)
+				return releaseByForce(ctx, c, &pb.ReleaseMountRequest{Lease: id})
 			})
 		},
 	}
+	cmd.Flags().BoolVar(&replaced, "replaced", false, "with --force: release the leases of all mounted primaries that a take-over has replaced")
+	commandLineOnly(cmd.Flags(), "replaced")
 	cmd.Flags().BoolVar(&force, "force", false, "release the lease even if it belongs to a mounted data directory, which then loses data")
 	cmd.Flags().Lookup("force").Annotations = map[string][]string{values.CommandLineOnly: {}}
 	return cmd
@@ -109,4 +120,33 @@ func (g *globals) withBackup(ctx context.Context, fn func(ctx context.Context, s
 		}
 		return pageapi.CallError(address, fn(ctx, service))
 	})
+}
+
+func releaseByForce(ctx context.Context, c *pageapi.Client, req *pb.ReleaseMountRequest) error {
+	admin, address, err := c.Admin(ctx)
+	if err != nil {
+		return err
+	}
+	_, err = admin.ReleaseMount(ctx, req)
+	return pageapi.CallError(address, err)
+}
+
+func endReplacedLeases(ctx context.Context, c *pageapi.Client) error {
+	admin, address, err := c.Admin(ctx)
+	if err != nil {
+		return err
+	}
+	status, err := admin.Status(ctx, &pb.StatusRequest{})
+	if err != nil {
+		return pageapi.CallError(address, err)
+	}
+	for _, l := range status.Leases {
+		if !doctor.IsReplacedMount(l.Mount) {
+			continue
+		}
+		if err := releaseByForce(ctx, c, &pb.ReleaseMountRequest{Lease: l.Lease}); err != nil {
+			return fmt.Errorf("lease %d: %w", l.Lease, err)
+		}
+	}
+	return nil
 }

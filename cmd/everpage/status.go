@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -181,6 +182,25 @@ func leaseText(l leaseView) string {
 	return text
 }
 
+// leaseRows returns the lines of status on leases. Several replaced primaries share one.
+func leaseRows(leases []leaseView) (rows [][]string) {
+	isReplaced := func(l leaseView) bool { return l.Mount != nil && l.Mount.Superseded }
+	others := slices.DeleteFunc(slices.Clone(leases), isReplaced)
+	if n := len(leases) - len(others); n > 1 {
+		leases = others
+		text := fmt.Sprintf(`%d mounted primaries were taken over, but their pages are still retained; "everpage doctor" shows how to free them`, n)
+		rows = append(rows, []string{"leases", text})
+	}
+	for _, l := range leases {
+		rows = append(rows, []string{fmt.Sprint("lease ", l.ID), leaseText(l)})
+		if l.Mount != nil {
+			rows = append(rows, []string{"mounted " + l.Mount.Role, l.Mount.text(l.Holder)})
+			rows = append(rows, l.Mount.usageRows()...)
+		}
+	}
+	return rows
+}
+
 type followView struct {
 	State            string   `json:"state"`
 	Message          string   `json:"message,omitempty"`
@@ -333,13 +353,7 @@ func printStatus(w io.Writer, st *pb.StatusResponse, source string) error {
 	if f.ImportBytesTotal > 0 && f.ConsistentLsn == 0 {
 		add("imported", fmt.Sprintf("%s of %s", values.Size(f.ImportBytesDone), values.Size(f.ImportBytesTotal)))
 	}
-	for _, l := range leasesJSON(st) {
-		add(fmt.Sprint("lease ", l.ID), leaseText(l))
-		if l.Mount != nil {
-			add("mounted "+l.Mount.Role, l.Mount.text(l.Holder))
-			rows = append(rows, l.Mount.usageRows()...)
-		}
-	}
+	rows = append(rows, leaseRows(leasesJSON(st))...)
 	// The warnings of nodes repeat the message on one line, including the advice that follows its first line.
 	_, advice, hasAdvice := strings.Cut(f.Message, "\n")
 	for _, warning := range f.Warnings {

@@ -29,27 +29,24 @@ const (
 	freeSpaceRate      = 100 << 10
 )
 
-// publishFreeSpace sends the free space maps of a primary that keeps its limit to the nodes, for its successor, until
-// ctx ends. For other mounts it returns at once.
-func (s *server) publishFreeSpace(ctx context.Context) {
+// publishForSuccessor sends the free space maps and the shutdown files of a primary that keeps its limit to the nodes,
+// until ctx ends. For other mounts it returns at once.
+func (s *server) publishForSuccessor(ctx context.Context) {
 	if !s.Origin.Registration.KeepsLimit {
 		return
 	}
-	p := &freeSpacePublisher{server: s}
-	failing := false
+	maps := &freeSpacePublisher{server: s}
+	var logged time.Time
 	for retry.Sleep(ctx, freeSpacePoll) == nil {
-		control, err := s.dir.Control()
-		if err != nil || !p.due(control, time.Now()) || s.role() != pageapi.MountPrimary {
+		if !s.speaksForSmallPrimary() {
 			continue
 		}
-		err = p.publish(ctx, control)
-		if err != nil {
-			p.repeatAt = time.Now().Add(freeSpaceRetry)
+		mapsErr := maps.publishIfDue(ctx)
+		filesErr := s.files.publish(ctx, false)
+		if err := errors.Join(mapsErr, filesErr); err != nil && ctx.Err() == nil && time.Since(logged) > freeSpaceRefresh {
+			s.Log.Warn("could not send the files for a successor to all nodes; retrying", "error", err)
+			logged = time.Now()
 		}
-		if err != nil && !failing && ctx.Err() == nil {
-			s.Log.Warn("could not send the free space maps to all nodes; retrying", "error", err)
-		}
-		failing = err != nil
 	}
 }
 
@@ -75,6 +72,18 @@ func (p *freeSpacePublisher) due(control pg.ControlFile, now time.Time) bool {
 		return true
 	}
 	return now.After(p.restUntil) && (written || now.After(p.repeatAt))
+}
+
+func (p *freeSpacePublisher) publishIfDue(ctx context.Context) error {
+	control, err := p.server.dir.Control()
+	if err != nil || !p.due(control, time.Now()) { // the server may be writing it
+		return nil
+	}
+	if err := p.publish(ctx, control); err != nil {
+		p.repeatAt = time.Now().Add(freeSpaceRetry)
+		return err
+	}
+	return nil
 }
 
 func (p *freeSpacePublisher) publish(ctx context.Context, control pg.ControlFile) error {

@@ -19,6 +19,7 @@ import (
 	"log/slog"
 	"os"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"everpage/cmd/clone"
@@ -50,10 +51,12 @@ type server struct {
 	Options
 	dir      *overlay.Dir
 	nodes    *remote
-	budget   *budget   // nil unless the mount was created with a limit
-	reporter *reporter // nil unless the mount is registered
+	budget   *budget         // nil unless the mount was created with a limit
+	reporter *reporter       // nil unless the mount is registered
+	files    *filesPublisher // likewise
 	observed observed
-	isNew    bool // no server had run on it when it was mounted
+	replaced atomic.Bool // the nodes follow the successor of a take-over
+	isNew    bool        // no server had run on it when it was mounted
 }
 
 // Run mounts an overlay and serves it until it is unmounted. The end of ctx unmounts it. The process must exit afterwards.
@@ -136,10 +139,12 @@ func protectFromOOMKiller(log *slog.Logger) {
 // runRegistered takes a registered mount through its stages.
 func (s *server) runRegistered(ctx context.Context) {
 	s.reporter = newReporter(s)
+	s.files = &filesPublisher{server: s}
+	s.replaced.Store(overlay.Replaced(s.Overlay))
 	reporting, stopReporting := context.WithCancel(ctx)
 	var reports sync.WaitGroup
 	reports.Go(func() { s.reporter.run(reporting) })
-	reports.Go(func() { s.publishFreeSpace(reporting) })
+	reports.Go(func() { s.publishForSuccessor(reporting) })
 	reports.Go(func() { s.followStanding(reporting) })
 	if s.budget != nil {
 		s.evictWhileLimited(ctx)

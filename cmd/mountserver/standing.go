@@ -3,12 +3,10 @@ package mountserver
 import (
 	"context"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"everpage/cmd/clone"
 	"everpage/pageapi"
-	"everpage/pageapi/overlay"
 	"everpage/wal/retry"
 )
 
@@ -21,9 +19,8 @@ const (
 
 // standing follows what take-overs mean for a mount's server, and stops a primary that was replaced.
 type standing struct {
-	server   *server
-	replaced atomic.Bool
-	changed  chan struct{}
+	server  *server
+	changed chan struct{}
 }
 
 // followStanding runs until ctx ends. It returns at once unless the server can be the primary.
@@ -32,13 +29,17 @@ func (s *server) followStanding(ctx context.Context) {
 		return
 	}
 	st := &standing{server: s, changed: make(chan struct{}, 1)}
-	st.replaced.Store(overlay.Replaced(s.Overlay))
 	var enforcing sync.WaitGroup
 	defer enforcing.Wait()
 	enforcing.Go(func() { st.enforce(ctx) })
 
-	known := pageapi.MountStanding{Replaced: st.replaced.Load()}
+	known := pageapi.MountStanding{Replaced: s.replaced.Load()}
+	delivered := "" // the take-over for which that was last done
 	for ctx.Err() == nil {
+		if known.TakeOver != "" && known.TakeOver != delivered {
+			s.files.deliver(ctx)
+			delivered = known.TakeOver
+		}
 		now, err := st.ask(ctx, known)
 		if err != nil { // the reporter logs that the nodes are away
 			_ = retry.Sleep(ctx, watchRetry)
@@ -68,7 +69,7 @@ func (st *standing) ask(ctx context.Context, known pageapi.MountStanding) (pagea
 
 func (st *standing) record(replaced bool) {
 	s := st.server
-	if st.replaced.Swap(replaced) == replaced {
+	if s.replaced.Swap(replaced) == replaced {
 		return
 	}
 	signal(st.changed)
@@ -85,7 +86,7 @@ func (st *standing) enforce(ctx context.Context) {
 	stopper := clone.NewPrimaryStopper(s.Overlay, s.Mountpoint, s.Origin.Registration.ID)
 	for ctx.Err() == nil {
 		var again <-chan time.Time
-		if st.replaced.Load() {
+		if s.replaced.Load() {
 			if pid := stopper.Stop(); pid != 0 {
 				s.Log.Warn("stopping the server, because another primary has taken over", "pid", pid)
 			}

@@ -25,7 +25,7 @@ const (
 // CatchUp returns the latest state of main. That has all WAL that the cluster or its archive had at the time of the
 // call, however long the replay takes. It also has all commits of the primary, unless Stale says why not.
 func (r *Resolver) CatchUp(ctx context.Context) (*pageapi.Resolution, error) {
-	return r.resolveReplayed(ctx, pageapi.Target{CatchUp: r.Timeout, RequireLatest: r.RequireLatest})
+	return r.resolveReplayed(ctx, pageapi.Target{CatchUp: r.Timeout, RequireLatest: r.RequireLatest, PresumeLost: r.Provisional})
 }
 
 // resolveReplayed resolves a target once the WAL in which it may lie has been replayed.

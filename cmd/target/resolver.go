@@ -35,7 +35,8 @@ type Resolver struct {
 	// RequireLatest is for the successor of a lost primary. A target at the end of main then fails, and does not merely
 	// warn, if a node that cannot be reached may have later commits.
 	RequireLatest bool
-	// Provisional omits the warning that the latest state may lack commits. A take-over establishes that state later.
+	// Provisional is for a take-over, which establishes the latest state later. It hardly waits for a silent primary, and
+	// omits the warning that this state may lack commits.
 	Provisional bool
 
 	latest    *Point // of main, once a node has waited for the primary

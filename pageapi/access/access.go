@@ -73,6 +73,7 @@ var Table = map[string]Rule{
 	"AdminService/AcceptServer":      {Roles: admin, Changes: true},
 	"AdminService/TakeOver":          {Roles: admin, Changes: true},
 	"AdminService/GiveBack":          {Roles: admin, Changes: true},
+	"AdminService/CheckTakeOver":     {Roles: admin},
 	"AdminService/ConfirmTakeOver":   {Roles: admin},
 	"AdminService/DropHistory":       {Roles: admin, Changes: true},
 	"AdminService/Status":            {Roles: status, Scope: SourceOrCluster},

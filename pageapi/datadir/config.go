@@ -116,7 +116,9 @@ func (b *builder) otherDifferences(ctx context.Context, r *confReader) (notes []
 			r.required = append(r.required, m.String())
 		}
 	}
-	notes = append(notes, NotCopied)
+	if b.o.Inheritance == nil {
+		notes = append(notes, NotCopied)
+	}
 	switch {
 	case b.o.Standby != nil && b.o.Standby.Backup:
 		notes = append(notes, "this directory is meant for a standby (pg_basebackup -R). Once promoted, or if started without standby.signal, it archives "+

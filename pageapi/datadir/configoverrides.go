@@ -16,6 +16,21 @@ import (
 // override is a setting that a copy gets in place of its source's, and the reason.
 type override struct{ name, value, why string }
 
+// Override is a setting that Options.Overrides asks for.
+type Override struct{ Name, Value, Reason string }
+
+// requested returns the overrides of Options.Overrides.
+func (b *builder) requested(r *confReader) (out []override) {
+	if b.o.Overrides == nil {
+		return nil
+	}
+	for _, o := range b.o.Overrides(r.settings) {
+		r.settings[o.Name] = o.Value
+		out = append(out, override{o.Name, o.Value, o.Reason})
+	}
+	return out
+}
+
 // overrides returns the settings that postgresql.auto.conf ends with. Of two with one name the later counts.
 func (b *builder) overrides(ctx context.Context, r *confReader) []override {
 	k := b.parameters()
@@ -28,6 +43,7 @@ func (b *builder) overrides(ctx context.Context, r *confReader) []override {
 		out = append(out, b.isolation(ctx, r, &k)...)
 	}
 	out = append(out, b.keepWAL(r)...)
+	out = append(out, b.requested(r)...)
 	out = append(out, b.crashSafety(r)...)
 	return append(out, b.recoverySettings(r.settings)...)
 }
@@ -95,6 +111,9 @@ func (b *builder) parameters() pg.ControlFile {
 // pins returns the parameters that the WAL records and the files disagree with. The others are not pinned, since
 // postgresql.auto.conf would hide later edits of postgresql.conf.
 func (b *builder) pins(r *confReader, k *pg.ControlFile) (out []override) {
+	if b.o.Inheritance.hasConfiguration() { // the files apply, as at a restart
+		return nil
+	}
 	const ranWith = "the WAL shows that the source ran with this, although its files say otherwise"
 	level := strings.ToLower(r.settings["wal_level"])
 	if level != "minimal" && level != "logical" {

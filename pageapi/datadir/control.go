@@ -59,7 +59,7 @@ func (b *builder) control(context.Context) error {
 	c.Copy.FullPageWrites = true
 	c.Copy.Time = c.Time
 	c.Copy.OldestActiveXID = 0
-	c.Copy.LogicalDecoding = false // there are no slots
+	c.Copy.LogicalDecoding = c.Copy.LogicalDecoding && b.o.Inheritance != nil && b.o.Inheritance.LogicalSlots
 	if c.Major >= 17 {
 		c.Copy.WALLevel = c.WALLevel
 	}

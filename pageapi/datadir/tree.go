@@ -37,6 +37,10 @@ type Options struct {
 	Mounted bool
 	// WALKeepSize, if not 0, lowers the wal_keep_size that this or an earlier restore in place sets. It is in bytes.
 	WALKeepSize int64
+	// Overrides, if set, returns further settings that the server needs, given those that it would have.
+	Overrides func(settings map[string]string) []Override
+	// Inheritance is set by a take-over, even if it is empty. That then says itself what the server lacks.
+	Inheritance *Inheritance
 	// Standby, if set, plans a standby. At is then the redo pointer of its checkpoint; Timeline, WAL and Histories are
 	// ignored.
 	Standby *Standby
@@ -102,6 +106,9 @@ type Tree struct {
 	Required []string
 	// Settings are the settings retained from the source's configuration files, with the copy's wal_keep_size.
 	Settings map[string]string
+
+	// InheritsConfiguration says that no configuration file is one that the nodes have captured.
+	InheritsConfiguration bool
 
 	// Checksums reports whether data checksums are enabled.
 	Checksums bool
@@ -230,6 +237,12 @@ func Plan(ctx context.Context, src Source, o Options) (*Tree, error) {
 	b := &builder{src: src, o: o, c: c, major: c.Control.Major, seen: map[string]bool{}, missing: map[pg.RelFileLocator]bool{},
 		patches: map[pg.RelFork][]patch{}, lastDamaged: map[pg.RelFork]pg.BlockNumber{}}
 	b.tree = &Tree{At: o.At, Major: b.major, Timeline: o.Timeline, Checksums: c.Control.DataChecksumVersion != 0, src: src}
+	if o.Inheritance.hasConfiguration() {
+		c.Files, b.tree.InheritsConfiguration = o.Inheritance.configure(c.Files)
+	}
+	if b.tree.InheritsConfiguration {
+		c.FilesKnown = AllFilesKnown
+	}
 	if err := b.preflight(ctx); err != nil {
 		return nil, err
 	}
@@ -241,7 +254,7 @@ func Plan(ctx context.Context, src Source, o Options) (*Tree, error) {
 	} else if o.KeepDamage {
 		b.tree.src = substituted{src, invalidating{src}}
 	}
-	steps := []func(context.Context) error{b.fixed, b.control, b.relations, b.slrus, b.small, b.config}
+	steps := []func(context.Context) error{b.fixed, b.control, b.relations, b.slrus, b.small, b.config, b.inherited}
 	if o.Begun != nil {
 		begun := func(context.Context) error { return o.Begun(b.tree) }
 		steps = []func(context.Context) error{b.fixed, b.control, b.config, begun, b.relations, b.slrus, b.small}

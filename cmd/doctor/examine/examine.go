@@ -74,7 +74,7 @@ func Source(ctx context.Context, c *pageapi.Client, home clone.Home) (*doctor.Re
 	}
 	// The primary and the object store may each use up the time, so they come last and side by side.
 	var all errgroup.Group
-	if r.Status.Follow.State != "detached" {
+	if r.Status.Follow.State != "detached" && !r.Restricted {
 		all.Go(func() error { return addPrimary(ctx, r, admin, address) })
 	}
 	if len(r.Info.Branches) > 0 {
@@ -96,7 +96,7 @@ func Source(ctx context.Context, c *pageapi.Client, home clone.Home) (*doctor.Re
 	r.Stores = make([]doctor.Store, len(alive))
 	for i, n := range alive {
 		all.Go(func() error {
-			r.Stores[i] = storeOf(ctx, c, n)
+			r.Stores[i] = storeOf(ctx, c, n, !r.Restricted)
 			return nil
 		})
 	}
@@ -163,10 +163,11 @@ func findDump(ctx context.Context, major pg.Major) error {
 // addClients adds the certificates of clients, and this account's clones.
 func addClients(ctx context.Context, r *doctor.Report, admin pb.AdminServiceClient, address string, home clone.Home) error {
 	certificates, err := admin.ListCertificates(ctx, &pb.ListCertificatesRequest{})
-	if err != nil {
+	r.Restricted = status.Code(err) == codes.PermissionDenied
+	if err != nil && !r.Restricted {
 		return pageapi.CallError(address, err)
 	}
-	for _, x := range certificates.Certificates {
+	for _, x := range certificates.GetCertificates() {
 		if !x.Revoked {
 			renew := fmt.Sprintf("everpage cert issue %s --role %s", hint.Quote(x.Name), x.Role)
 			for _, source := range x.Sources {
@@ -185,8 +186,8 @@ func addClients(ctx context.Context, r *doctor.Report, admin pb.AdminServiceClie
 	return nil
 }
 
-// storeOf asks a node what it sees of the object store, and has it write there.
-func storeOf(ctx context.Context, c *pageapi.Client, n *pb.NodeStatus) doctor.Store {
+// storeOf asks a node what it sees of the object store, and has it write there if that is allowed.
+func storeOf(ctx context.Context, c *pageapi.Client, n *pb.NodeStatus, mayProbe bool) doctor.Store {
 	s := doctor.Store{Node: n.Name}
 	var probe reply
 	err := func() error {
@@ -197,7 +198,7 @@ func storeOf(ctx context.Context, c *pageapi.Client, n *pb.NodeStatus) doctor.St
 		if s.Backups, err = service.Backups(ctx, &pb.BackupsRequest{}); status.Code(err) == codes.FailedPrecondition {
 			s.Absent = true
 			return nil
-		} else if err != nil {
+		} else if err != nil || !mayProbe {
 			return err
 		}
 		probed, err := service.ProbeStore(ctx, &pb.ProbeStoreRequest{Examine: true}, probe.options()...)

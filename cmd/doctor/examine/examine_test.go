@@ -81,7 +81,7 @@ func TestProbesDistinguishALostNode(t *testing.T) {
 	for _, tc := range cases {
 		t.Run(tc.name+"/object store", func(t *testing.T) {
 			c, address := startFailingNode(t, tc.fail)
-			s := storeOf(t.Context(), c, &pb.NodeStatus{Address: address})
+			s := storeOf(t.Context(), c, &pb.NodeStatus{Address: address}, true)
 			if (s.NodeError != "") != tc.nodeLost || (s.Error != "") == tc.nodeLost {
 				t.Errorf("the node's error is %q, and the object store's %q", s.NodeError, s.Error)
 			}

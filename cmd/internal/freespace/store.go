@@ -2,7 +2,6 @@ package freespace
 
 import (
 	"errors"
-	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -10,7 +9,6 @@ import (
 	"sync"
 	"time"
 
-	"everpage/pageapi"
 	"everpage/wal/disk"
 )
 
@@ -22,25 +20,23 @@ const (
 	maxStored = 4
 )
 
-// Store is a node's directory with the packed maps of the latest primaries of a source. It may be deleted at any time.
+// Store is a node's directory with one file for each of the latest primaries of a source. It may be deleted at any time.
 type Store struct {
 	Dir string
 
 	mu sync.Mutex
 }
 
-func (s *Store) path(key pageapi.FreeSpaceKey) string {
-	return filepath.Join(s.Dir, fmt.Sprintf("%d-%d", key.SystemID, key.Timeline))
-}
+func (s *Store) path(name string) string { return filepath.Join(s.Dir, name) }
 
-// Put replaces the maps of a primary.
-func (s *Store) Put(key pageapi.FreeSpaceKey, packed []byte) error {
+// Put replaces the file of a primary.
+func (s *Store) Put(name string, packed []byte) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if err := os.Mkdir(s.Dir, 0o700); err != nil && !errors.Is(err, fs.ErrExist) {
 		return err
 	}
-	if err := disk.Replace(s.path(key), packed); err != nil {
+	if err := disk.Replace(s.path(name), packed); err != nil {
 		return err
 	}
 	return s.prune()
@@ -69,11 +65,11 @@ func (s *Store) prune() error {
 	return nil
 }
 
-// Get returns the maps of a primary with their age, or nil. It waits for a Put in progress.
-func (s *Store) Get(key pageapi.FreeSpaceKey) (packed []byte, age time.Duration, err error) {
+// Get returns the file of a primary with its age, or nil. It waits for a Put in progress.
+func (s *Store) Get(name string) (packed []byte, age time.Duration, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	info, err := os.Stat(s.path(key))
+	info, err := os.Stat(s.path(name))
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, 0, nil
 	}
@@ -84,6 +80,6 @@ func (s *Store) Get(key pageapi.FreeSpaceKey) (packed []byte, age time.Duration,
 	if age > maxAge {
 		return nil, 0, nil
 	}
-	packed, err = os.ReadFile(s.path(key))
+	packed, err = os.ReadFile(s.path(name))
 	return packed, age, err
 }

@@ -1,25 +1,25 @@
 package freespace
 
 import (
+	"fmt"
 	"os"
 	"path/filepath"
 	"testing"
 	"time"
 
-	"everpage/pageapi"
 	"everpage/wal/pg"
 )
 
 func TestStore(t *testing.T) {
 	store := &Store{Dir: filepath.Join(t.TempDir(), "maps")}
 	put := func(timeline pg.TimelineID, content string, age time.Duration) {
-		key := pageapi.FreeSpaceKey{SystemID: 1, Timeline: timeline}
+		key := fmt.Sprint(1, "-", timeline)
 		must(t, store.Put(key, []byte(content)))
 		must(t, os.Chtimes(store.path(key), time.Time{}, time.Now().Add(-age)))
 	}
 	want := func(system uint64, timeline pg.TimelineID, content string) {
 		t.Helper()
-		got, _, err := store.Get(pageapi.FreeSpaceKey{SystemID: system, Timeline: timeline})
+		got, _, err := store.Get(fmt.Sprint(system, "-", timeline))
 		if err != nil || string(got) != content {
 			t.Errorf("system %d, timeline %d: got %q and error %v, want %q", system, timeline, got, err, content)
 		}

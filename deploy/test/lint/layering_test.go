@@ -41,7 +41,7 @@ func TestLayersAreOrdered(t *testing.T) {
 // partsOfCmd are the directories of cmd, lowest first.
 var partsOfCmd = []string{
 	"cmd/internal", "cmd/sortorder", "cmd/node", "cmd/clone", "cmd/mountserver", "cmd/replay", "cmd/rows", "cmd/target",
-	"cmd/endpoint", "cmd/prove", "cmd/storecopy", "cmd/attachwait", "cmd/doctor", "cmd/console", "cmd/everpage",
+	"cmd/takeover", "cmd/endpoint", "cmd/prove", "cmd/storecopy", "cmd/attachwait", "cmd/doctor", "cmd/console", "cmd/everpage",
 }
 
 // partsOfRows are the directories of cmd/rows, lowest first.
@@ -139,6 +139,7 @@ var may = map[string][]string{
 	"cmd/endpoint/branchserver": {"cluster/command", "cmd/clone", "pageapi", "pageapi/pagepb", "wal/pg", "wal/retry"},
 	"cmd/endpoint/servercert":   {"cluster/pki"},
 	"cmd/internal/freespace":    {"pageapi", "pageapi/datadir", "wal/disk", "wal/pg"},
+	"cmd/takeover":              {"pageapi", "pageapi/datadir", "pageapi/pagepb", "wal", "wal/disk", "wal/pg"},
 	"cmd/rows/incident/episode": {"wal/pg"},
 	"cmd/target":                {"cmd/internal/values", "pageapi", "pageapi/datadir", "pageapi/pagepb", "wal/pg", "wal/retry"},
 	"cmd/rows":                  rows,
@@ -155,6 +156,7 @@ var may = map[string][]string{
 	"cmd/target/relation":           {"pageapi", "pageapi/datadir", "pageapi/pgcatalog", "wal/pg"},
 	"cmd/everpage/internal/routine": {"pageapi", "pageapi/pagepb", "wal/pg"},
 	"cmd/sortorder":                 {"pageapi/datadir", "pageapi/pgcatalog", "wal/pg"},
+	"cmd/internal/shutdownfiles":    {"wal/pg", "wal/stream"},
 	"cmd/internal/restorecmd":       {"wal"},
 	"cmd/mountserver":               {"cluster/pki", "cmd/clone", "pageapi", "pageapi/datadir", "pageapi/fusefs", "pageapi/overlay", "wal/disk", "wal/pg", "wal/retry"},
 	"cmd/replay":                    {"cluster/link", "cmd/clone", "pageapi/datadir", "pageapi/pgcatalog", "redo", "wal", "wal/disk", "wal/heap", "wal/pg", "wal/retry", "wal/stream"},
@@ -210,7 +212,7 @@ func engine(rooms ...string) []string {
 
 // outside says which foreign modules only some packages may import.
 var outside = map[string][]string{
-	"google.golang.org/grpc":              {"pageapi", "cmd/everpage", "cmd/doctor/examine", "cmd/internal/sources", "cmd/node/internal/peer", "cmd/node/internal/rpc", "cmd/node/internal/branchrpc", "deploy"},
+	"google.golang.org/grpc":              {"pageapi", "cmd/everpage", "cmd/doctor/examine", "cmd/internal/sources", "cmd/takeover", "cmd/node/internal/peer", "cmd/node/internal/rpc", "cmd/node/internal/branchrpc", "deploy"},
 	"github.com/cockroachdb/pebble":       {"chunk", "wal", "cmd/node/internal/follow", "deploy"}, // but for chunk: the file system interface
 	"github.com/hanwen/go-fuse":           {"pageapi/fusefs", "deploy"},
 	"github.com/jackc":                    {"wal/stream", "cmd/clone", "cmd/endpoint", "cmd/everpage", "cmd/internal", "cmd/prove", "cmd/replay", "cmd/rows", "cmd/sortorder", "deploy"},

@@ -137,7 +137,7 @@ var commands = map[string]func(*world, *arguments) error{
 	"remove-source":     (*world).removeSource,    // [undo]
 	"force-new-cluster": (*world).forceNewCluster, // NODE
 
-	"take-over":       (*world).takeOver,       // NAME [target] [via=NODES] [background]: the target is the same commit as keep
+	"take-over":       (*world).takeOver,       // NAME [target] [advertise] [via=NODES] [background]: the target is the same commit as keep
 	"start-successor": (*world).startSuccessor, // NAME [address=new|same|both]: and attach it, unless the address is the same
 	"give-back":       (*world).giveBack,       // NAME [via=NODES] [background]
 

@@ -39,7 +39,8 @@ func (g *generator) beginTakeOver() {
 		g.takeOvers++
 		name := fmt.Sprint("t", g.takeOvers, source)
 		via := choose(g, "", "", " via="+g.node())
-		g.add("try take-over %s%s%s%s", name, via, choose(g, "", " background"), choose(g, "", "", "", "", "", " target"))
+		flags := choose(g, "", " background") + choose(g, "", "", "", "", "", " target") + choose(g, "", "", " advertise")
+		g.add("try take-over %s%s%s", name, via, flags)
 		if g.oneIn(6) {
 			g.planned = append(g.planned, "try give-back "+name+" background")
 		}

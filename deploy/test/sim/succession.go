@@ -3,14 +3,14 @@ package sim
 // This file judges take-overs by what the servers have confirmed to their clients.
 
 import (
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
 
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
-
+	"everpage/cmd/takeover"
 	"everpage/deploy/test/sim/simpg"
+	"everpage/pageapi"
 )
 
 // checkTakeOvers runs after each event. A successor that has been followed becomes the primary. The server that it has
@@ -90,11 +90,12 @@ var outcomes = []string{outcomeFollowed, outcomeTarget, outcomeForgotten, outcom
 
 func (t *takeOver) outcome() string {
 	<-t.done
+	_, wasLifted := errors.AsType[*takeover.LiftedError](t.err)
 	switch {
-	case status.Code(t.err) == codes.FailedPrecondition:
-		return outcomeRefused
-	case t.err != nil:
+	case wasLifted, pageapi.CodeOf(t.err) == pageapi.Unavailable:
 		return outcomeFailed
+	case t.err != nil:
+		return outcomeRefused
 	case t.replaced == nil:
 		return outcomeUnused
 	case t.target != nil:

@@ -1,6 +1,6 @@
 package sim
 
-// This file acts as "restore --in-place --take-over", and as the operator who starts or abandons its directory.
+// This file runs the client of a take-over with a simulated directory, and acts as the operator who starts or abandons that.
 
 import (
 	"context"
@@ -11,9 +11,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
-
+	"everpage/cmd/takeover"
 	"everpage/deploy/test/sim/simpg"
 	"everpage/pageapi"
 	"everpage/pageapi/datadir"
@@ -28,6 +26,9 @@ type takeOver struct {
 	source *source
 	id     string
 	target *pageapi.Position // nil for the latest state
+
+	ip         string // that a successor gets at a new address
+	advertised string // empty, or that with the port
 
 	// The command sets these before it closes done.
 	done     chan struct{}
@@ -67,7 +68,12 @@ func (a *arguments) via() []*machine {
 
 func (w *world) takeOver(a *arguments) error {
 	s, via, background, hasTarget := a.source(), a.via(), a.flag("background"), a.flag("target")
+	advertises := a.flag("advertise")
 	t := &takeOver{source: s, id: a.next(), done: make(chan struct{})}
+	t.ip = fmt.Sprintf("127.78.%d.%d", slices.Index(w.sources, s)+1, len(s.takeOvers)+1)
+	if advertises {
+		t.advertised = t.ip + serverPort
+	}
 	if hasTarget {
 		_, at, err := s.newestReadable()
 		if err != nil {
@@ -87,36 +93,25 @@ func (w *world) takeOver(a *arguments) error {
 		return nil
 	}
 	<-t.done
-	if t.err != nil {
-		return errors.New(status.Convert(t.err).Message())
-	}
-	return nil
+	return t.err
 }
 
 func (t *takeOver) run(client *pageapi.Client) error {
 	ctx, cancel := context.WithTimeout(t.source.w.ctx, takeOverTimeout)
 	defer cancel()
-	admin, _, err := client.Admin(ctx)
-	if err != nil {
-		return err
-	}
-	t.fence, err = admin.TakeOver(ctx, &pb.TakeOverRequest{Id: t.id, Holder: t.id, HasTarget: t.target != nil, Mount: true})
-	if status.Code(err) == codes.FailedPrecondition {
-		return err
-	}
-	if err == nil {
+	command := takeover.TakeOver{Admin: client}
+	command.Request = takeover.Request{ID: t.id, Holder: t.id, Address: t.advertised, HasTarget: t.target != nil, Mount: true}
+	err := command.Run(ctx, func(ctx context.Context) error {
+		t.fence = command.Fence
 		t.fencedAt = time.Now()
-		err = t.writeDirectory(ctx, client, admin)
+		return t.writeDirectory(ctx, client)
+	})
+	if lifted, ok := errors.AsType[*takeover.LiftedError](err); ok {
+		t.noteGiveBack(lifted.Outcome, lifted.LiftErr)
+	} else if err == nil {
+		t.stored.Store(command.Stored)
 	}
-	if err != nil {
-		return errors.Join(err, t.giveBack(client))
-	}
-	outcome, err := admin.ConfirmTakeOver(ctx, &pb.ConfirmTakeOverRequest{Id: t.id})
-	if status.Code(err) == codes.FailedPrecondition {
-		return err
-	}
-	t.stored.Store(err == nil && outcome.Unstored == "")
-	return nil
+	return err
 }
 
 func (t *takeOver) purpose() string {
@@ -124,8 +119,12 @@ func (t *takeOver) purpose() string {
 }
 
 // writeDirectory requires that the nodes serve the position of the restore, and reserves a timeline there.
-func (t *takeOver) writeDirectory(ctx context.Context, client *pageapi.Client, admin pb.AdminServiceClient) error {
+func (t *takeOver) writeDirectory(ctx context.Context, client *pageapi.Client) error {
 	s := t.source
+	admin, _, err := client.Admin(ctx)
+	if err != nil {
+		return err
+	}
 	at := pageapi.Position{Branch: t.fence.Branch, LSN: pg.LSN(t.fence.EndLsn)}
 	if t.target != nil {
 		at = *t.target
@@ -180,20 +179,19 @@ func (w *world) giveBack(a *arguments) error {
 func (t *takeOver) giveBack(client *pageapi.Client) error {
 	ctx, cancel := context.WithTimeout(t.source.w.ctx, commandTimeout)
 	defer cancel()
-	admin, _, err := client.Admin(ctx)
-	if err != nil {
-		return err
-	}
-	outcome, err := admin.GiveBack(ctx, &pb.GiveBackRequest{Id: t.id, MayBeUnknown: true})
+	outcome, err := takeover.GiveBack(ctx, client, t.id, true)
+	t.noteGiveBack(outcome, err)
+	return err
+}
+
+func (t *takeOver) noteGiveBack(outcome *pb.TakeOverOutcome, err error) {
 	t.source.w.log.Info("SIM give-back ended", "id", t.id, "error", err, "outcome", outcome)
-	if status.Code(err) != codes.FailedPrecondition { // it may have taken effect even if it has failed
+	if pageapi.CodeOf(err) != pageapi.WrongOwner { // that is FailedPrecondition; otherwise it may have taken effect even if it has failed
 		t.stored.Store(err == nil && outcome.Unstored == "")
 	}
-	if err != nil {
-		return errors.New(status.Convert(err).Message())
+	if err == nil {
+		t.givenBack.Store(true)
 	}
-	t.givenBack.Store(true)
-	return nil
 }
 
 // placement is where a successor runs.
@@ -215,6 +213,10 @@ func (w *world) startSuccessor(a *arguments) error {
 	if t.err != nil {
 		return nil
 	}
+	if t.advertised != "" { // the nodes look nowhere else
+		t.start(newAddress)
+		return nil
+	}
 	t.start(where)
 	if where == sameAddress {
 		return nil
@@ -232,7 +234,7 @@ func (t *takeOver) start(where placement) {
 
 func (t *takeOver) newSuccessor(where placement) *server {
 	s, old := t.source, t.source.primary()
-	p := &server{ip: fmt.Sprintf("127.78.%d.%d", slices.Index(s.w.sources, s)+1, len(s.servers.all()))}
+	p := &server{ip: t.ip}
 	switch where {
 	case newAddress:
 		p.conninfo = simpg.Conninfo(p.ip + serverPort)

@@ -153,6 +153,9 @@ func (x *Archiver) run(ctx context.Context, st target, spool *wal.Spool) error {
 	defer x.hold.CompareAndSwap(hold, nil)
 	a, unregister := x.register(st, archive.Options{
 		Advance: func(ctx context.Context, end pg.LSN) error {
+			if st.TakeOver != "" { // the fenced primary may be silent, and its successor waits for the archive
+				return nil
+			}
 			return hold.advance(ctx, holdPosition(spool.DurableWAL(), spool.SegmentSize(), spool.Durable(), end))
 		},
 		Helpers: x.helpers,

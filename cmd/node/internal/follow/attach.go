@@ -122,7 +122,7 @@ func (a *Attacher) record(ctx context.Context, p applicant, conninfo string, kin
 // resume continues the current history with a server, or starts the first.
 func (a *Attacher) resume(ctx context.Context, to command.Attach, p applicant) error {
 	if p.isCopy() { // first, because this fails if a take-over has been given back, and the old address must then stay
-		if err := a.changeRound(ctx, func() error { return a.forkToCopy(ctx, p.judgment, a.status) }); err != nil {
+		if err := a.changeRound(ctx, func() error { return a.forkToCopy(ctx, p.judgment, command.MovedServer{}, a.status) }); err != nil {
 			return err
 		}
 	}

@@ -4,10 +4,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 	"time"
 
 	"everpage/cluster"
+	"everpage/cluster/command"
 	"everpage/cmd/node/internal/succession"
 	"everpage/wal/pg"
 	"everpage/wal/retry"
@@ -32,7 +34,11 @@ const (
 // PendingRemedy names the ways to end the pending take-over.
 func PendingRemedy(s *cluster.State) string {
 	pending := s.TakeOvers.Pending
-	return "start the server on " + pending.Holder + forSource(s, `, and if it has a new address, run "everpage attach CONNINFO"; `+
+	condition := "if it has a new address"
+	if s.Follow.Successor != "" {
+		condition = "if the nodes cannot log in to it at " + s.Follow.Successor
+	}
+	return "start the server on " + pending.Holder + forSource(s, ", and "+condition+`, run "everpage attach CONNINFO"; `+
 		"if that restore did not finish, repeat it; or abandon it, with all that its server has committed: everpage history give-back "+pending.ID)
 }
 
@@ -67,7 +73,7 @@ func (w *lineageWAL) end() pg.LSN { return positionsOf(w.store, w.st.Branch, w.s
 // awaitSuccessor probes each host separately, since the old primary's may not respond. The new lineage ends ctx.
 func (f *feed) awaitSuccessor(ctx context.Context) error {
 	f.status.set(stateWaiting, "the primary is fenced by take-over "+f.st.TakeOver)
-	hosts, err := stream.Hosts(f.st.Conninfo)
+	hosts, moved, err := f.successorHosts()
 	if err != nil {
 		return err
 	}
@@ -81,7 +87,7 @@ func (f *feed) awaitSuccessor(ctx context.Context) error {
 				if err != nil {
 					continue
 				}
-				if err := f.followSuccessor(ctx, c); err != nil && ctx.Err() == nil {
+				if err := f.followSuccessor(ctx, c, moved); err != nil && ctx.Err() == nil {
 					f.status.set(StateStopped, fmt.Sprintf("could not follow the successor at %s: %v", host.Address, err))
 				}
 			}
@@ -89,6 +95,24 @@ func (f *feed) awaitSuccessor(ctx context.Context) error {
 	}
 	probing.Wait()
 	return context.Cause(ctx)
+}
+
+// successorHosts returns where to look for the successor. If its take-over has advertised an address, that is the only
+// place, and moved has the connection string for afterwards.
+func (f *feed) successorHosts() (hosts []stream.Host, moved command.MovedServer, err error) {
+	if f.st.Successor == "" {
+		hosts, err = stream.Hosts(f.st.Conninfo)
+		return hosts, moved, err
+	}
+	s := f.cluster.State()
+	isReplaced := func(address string) bool { return f.isLastAddress(s, address) }
+	moved.Conninfo, moved.Primary, err = stream.Relocate(f.st.Conninfo, f.st.Successor, isReplaced)
+	if err != nil {
+		return nil, moved, err
+	}
+	hosts, err = stream.Hosts(moved.Conninfo)
+	isOther := func(h stream.Host) bool { return h.Address != f.st.Successor }
+	return slices.DeleteFunc(hosts, isOther), moved, err
 }
 
 // probePause returns the time until the next probe of a host, some time after the fence. occupied says that a server has
@@ -104,7 +128,7 @@ func probePause(fenced time.Duration, occupied bool) time.Duration {
 }
 
 // followSuccessor moves main to a server if that is the successor.
-func (f *feed) followSuccessor(ctx context.Context, c stream.Candidate) error {
+func (f *feed) followSuccessor(ctx context.Context, c stream.Candidate, moved command.MovedServer) error {
 	if c.Server.InRecovery || f.st.Kind != pg.KindPrimary {
 		return nil
 	}
@@ -115,7 +139,7 @@ func (f *feed) followSuccessor(ctx context.Context, c stream.Candidate) error {
 	if j.verdict != succession.Follow || j.TakeOver() != f.st.TakeOver {
 		return nil
 	}
-	if err := f.forkToCopy(ctx, j, f.status); err != nil {
+	if err := f.forkToCopy(ctx, j, moved, f.status); err != nil {
 		return err
 	}
 	return f.control.refresh(f.cluster.State())

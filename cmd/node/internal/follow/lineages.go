@@ -149,14 +149,14 @@ func (f *feed) restored(ctx context.Context, elsewhere *stream.ElsewhereError) e
 	if j.Copy == nil {
 		return elsewhere
 	}
-	if err := f.forkToCopy(ctx, j, f.status); err != nil {
+	if err := f.forkToCopy(ctx, j, command.MovedServer{}, f.status); err != nil {
 		return errors.Join(elsewhere, err)
 	}
 	return f.control.refresh(f.cluster.State())
 }
 
 // forkToCopy makes the timeline of a restore main. The caller has admitted or accepted its server.
-func (e env) forkToCopy(ctx context.Context, j *judgment, status *reporter) error {
+func (e env) forkToCopy(ctx context.Context, j *judgment, moved command.MovedServer, status *reporter) error {
 	const startOver = `run "everpage attach CONNINFO --new-history", which keeps the present history`
 	s, fork := j.state, j.Copy
 	from := wal.History{Timeline: fork.From, Parents: j.CopyHistory.Parents[:len(j.CopyHistory.Parents)-1]}
@@ -176,7 +176,7 @@ func (e env) forkToCopy(ctx context.Context, j *judgment, status *reporter) erro
 		return StateErrorf("%v", err)
 	}
 	number, err := cluster.ProposeFor[uint32](ctx, e.cluster, &command.ForkBranch{
-		Parent: parent, Fork: fork.LSN, Timeline: fork.To, History: j.CopyHistory.Format(), Succession: j.succession(),
+		Parent: parent, Fork: fork.LSN, Timeline: fork.To, History: j.CopyHistory.Format(), Succession: j.succession(), Server: moved,
 	})
 	if err != nil {
 		return err

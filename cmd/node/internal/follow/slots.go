@@ -44,6 +44,9 @@ func (s *Slots) all() ([]string, error) {
 	return out, nil
 }
 
+// Known lists the slots that the source may have on any server.
+func (s *Slots) Known() []string { return s.keeper.Known(s.cluster.State()) }
+
 // ensure creates st.Slot and the hold slot if they are missing. WAL may have been removed while they were.
 func (s *Slots) ensure(ctx context.Context, st target) error {
 	return s.keeper.Ensure(ctx, st.Conninfo, st.identity(), st.Slot)

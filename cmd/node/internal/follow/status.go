@@ -226,10 +226,15 @@ func (f *Follower) RecordEnd(branch uint32, lsn pg.LSN) pg.LSN {
 // WatchDuties reports the follower's state to the duty board until ctx ends.
 func (f *Follower) WatchDuties(ctx context.Context) error {
 	board, before := f.opt.Duties, ""
+	var lineage uint32
 	for retry.Sleep(ctx, retry.UntilTick(time.Second)) == nil {
-		s := f.status.get()
+		s, st := f.status.get(), f.control.view()
+		if st.Branch != lineage && s.State == StateStreaming { // a failure so far was that of another server
+			board.Forget(duty.Follow, "")
+			lineage = st.Branch
+		}
 		switch state := s.State; {
-		case state == StateDetached, f.control.view().Phase.awaits():
+		case state == StateDetached, st.Phase.awaits():
 			board.Forget(duty.Follow, "")
 		case state == stateWaiting, state == StateStopped:
 			board.Report(duty.Follow, "", errors.New(s.Message))

@@ -64,6 +64,7 @@ type target struct {
 	Phase            phase
 	TakeOver         string // ID of the pending take-over, which fences the primary
 	TakeOverEpoch    uint64
+	Successor        string // the address that it has advertised, if any
 
 	// The lineage, which is main unless the target comes from target.of or imports.adopt.
 	Branch   uint32
@@ -87,7 +88,7 @@ func targetOf(opt *Options, id string, s *cluster.State) (target, error) {
 	st := target{
 		Node: opt.Node, Conninfo: f.Conninfo, Primary: f.Primary, Major: f.Major, SystemIdentifier: f.SystemIdentifier, WALSegmentSize: f.WALSegmentSize,
 		Kind: f.Kind, Importer: f.Importer, Phase: phaseOf(s, id), Several: f.Several, Known: s.BranchesAnd(nil),
-		TakeOver: s.TakeOvers.Pending.ID, TakeOverEpoch: s.TakeOvers.Epoch,
+		TakeOver: s.TakeOvers.Pending.ID, TakeOverEpoch: s.TakeOvers.Epoch, Successor: f.Successor,
 	}
 	var err error
 	if st.Slot, err = stream.NodeSlot(opt.SlotOwner, opt.Node); err != nil {

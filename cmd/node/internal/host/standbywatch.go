@@ -56,14 +56,17 @@ func (h *Host) watchStandbys(ctx context.Context, s *cluster.State) {
 	if !h.standbysDue(s, reports) {
 		return
 	}
+	isNew := h.askedEpoch != s.Follow.Epoch
 	h.asked, h.askedEpoch = time.Now(), s.Follow.Epoch
 	setting, known := h.readStandbys(ctx, s)
 	if reports {
 		var certain, possible error
 		err := h.checkCommits(ctx, s, setting)
-		if h.activity.CommitsWait {
+		switch {
+		case isNew && s.TakeOvers.Pending.ID == "" && len(s.TakeOvers.Followed) > 0: // the nodes are still connecting to a successor
+		case h.activity.CommitsWait:
 			certain = err
-		} else {
+		default:
 			possible = err
 		}
 		duties.Report(duty.Commits, "", certain)

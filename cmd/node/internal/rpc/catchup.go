@@ -60,7 +60,7 @@ func (n *Services) catchUpMain(ctx context.Context, t pageapi.Target) (stale str
 	waiting, cancel := context.WithTimeout(ctx, t.CatchUp)
 	defer cancel()
 	wait := n.opt.Latest.Wait
-	if t.RequireLatest {
+	if t.RequireLatest || t.PresumeLost {
 		wait = n.opt.Latest.WaitUnlessLost
 	}
 	reason := wait(waiting)

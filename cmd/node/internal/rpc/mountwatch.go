@@ -104,10 +104,11 @@ func (n *Services) confirmShutdown(ctx context.Context, l fsm.Lease, takeOver st
 	ctx, cancel := context.WithTimeout(ctx, confirmWait)
 	defer cancel()
 	gap := watchGap
-	if l.Mount.Shutdown != 0 { // it has outlived its server, so this is no failover
-		gap = confirmWait
-	}
 	for {
+		now := fsm.FindMount(n.cluster.State(), l.Mount.ID)
+		if now != nil && now.Mount.Shutdown != 0 { // it has outlived its server, so this is no failover
+			gap = confirmWait
+		}
 		x, seen := n.watchers.get(l.Mount.ID)
 		switch {
 		case x.takeOver == takeOver:

@@ -32,7 +32,8 @@ func (c *call) allowedReadOnly() bool {
 		return request.LeaseSeconds == 0
 	case *pb.IssueCertificateRequest, *pb.IssueEndpointCertificateRequest, *pb.RevokeCertificateRequest, *pb.ReportProofRequest, *pb.ConfirmKeyCopyRequest:
 		return true
-	case *pb.JoinRequest, *pb.ReportMountRequest, *pb.ReleaseMountRequest, *pb.CheckMountRequest, *pb.WatchMountRequest, *pb.PutFreeSpaceRequest:
+	case *pb.JoinRequest, *pb.ReportMountRequest, *pb.ReleaseMountRequest, *pb.CheckMountRequest, *pb.WatchMountRequest, *pb.PutFreeSpaceRequest,
+		*pb.TakeOverRequest:
 		return false
 	}
 	if strings.HasPrefix(c.method, "/"+pb.BranchService_ServiceDesc.ServiceName) { // it would acknowledge commits

@@ -13,7 +13,6 @@ import (
 	"everpage/cluster/fsm"
 	"everpage/cluster/link"
 	"everpage/cluster/placement"
-	"everpage/cmd/internal/freespace"
 	"everpage/cmd/node/internal/accidents"
 	"everpage/cmd/node/internal/clocks"
 	"everpage/cmd/node/internal/damage"
@@ -87,7 +86,7 @@ type Services struct {
 	began      time.Time // when the node was ready to answer, which may be long after its start
 	saver      leaseSaver
 	counted    leftBehindCache
-	freeSpace  *freespace.Store
+	carried    *carried
 	watchers   watchers
 	refusals   refusals
 	inspectors atomic.Int32 // see Inspect
@@ -107,7 +106,7 @@ func New(opt Options) *Services {
 
 func newServices(opt Options) *Services {
 	n := &Services{opt: opt, cluster: opt.Cluster, store: opt.Store, peers: opt.Peers, follow: opt.Follower, retention: opt.Retention, objects: opt.Objects,
-		source: opt.Cluster.State().Source, began: time.Now(), freeSpace: newFreeSpaceStore(opt.Data)}
+		source: opt.Cluster.State().Source, began: time.Now(), carried: newCarried(opt.Data)}
 	b := branches{n.cluster}
 	n.pages = &pages{
 		store:         n.store,

@@ -18,6 +18,7 @@ import (
 	"everpage/pageapi/datadir"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal/pg"
+	"everpage/wal/stream"
 )
 
 // This file coordinates a take-over. Any host of the source can, because the decisions are in Raft.
@@ -30,32 +31,66 @@ const (
 	takeOverStoreWait = 5 * time.Second
 )
 
-// TakeOver assesses the evidence of the nodes twice: before the fence, so that a refusal disturbs nothing, and after
-// it, which is the proof. FailedPrecondition means that no fence of this take-over remains.
-func (a *admin) TakeOver(ctx context.Context, req *pb.TakeOverRequest) (*pb.TakeOverResponse, error) {
+// assessUnfenced checks a request, and returns the evidence of the nodes with the state that it was asked in.
+func (n *Services) assessUnfenced(ctx context.Context, req *pb.TakeOverRequest) (s *cluster.State, a succession.Assessment, _ error) {
 	if !datadir.TakeOverID.MatchString(req.Id) || len(req.Holder) > maxTakeOverHolder {
-		return nil, status.Error(codes.InvalidArgument, "invalid ID or holder of a take-over")
+		return nil, a, status.Error(codes.InvalidArgument, "invalid ID or holder of a take-over")
+	}
+	if address, _ := stream.ParseAddress(req.Address); address != req.Address {
+		return nil, a, status.Error(codes.InvalidArgument, "invalid address of a successor")
 	}
 	syncing, cancel := context.WithTimeout(ctx, takeOverQuorumWait)
 	defer cancel()
-	if err := a.n.cluster.ReadBarrier(syncing); err != nil {
-		return nil, status.Errorf(codes.FailedPrecondition, "a take-over requires a majority of the voters: %v", err)
+	if err := n.cluster.ReadBarrier(syncing); err != nil {
+		return nil, a, status.Errorf(codes.FailedPrecondition, "a take-over requires a majority of the voters: %v", err)
 	}
-	s := a.n.cluster.State()
+	s = n.cluster.State()
 	if err := s.CheckTakeOver(); err != nil {
-		return nil, adminError(err)
+		return nil, a, adminError(err)
 	}
-	if req.KeepsLimit {
-		if err := a.n.checkKeepsLimit(s, s.Main); err != nil {
-			return nil, adminError(err)
+	if req.Address != "" {
+		if err := s.CheckSuccessorAddress(); err != nil {
+			return nil, a, adminError(err)
 		}
 	}
-	before := succession.Assess(hostNames(s), a.n.askWitnesses(ctx, s, s.Nodes, ""))
+	if req.KeepsLimit {
+		if err := n.checkKeepsLimit(s, s.Main); err != nil {
+			return nil, a, adminError(err)
+		}
+	}
+	return s, succession.Assess(hostNames(s), n.askWitnesses(ctx, s, s.Nodes, "")), nil
+}
+
+// CheckTakeOver implements pb.AdminServiceServer. It is meant for a planned move, so it assumes that the primary is shut
+// down first.
+func (a *admin) CheckTakeOver(ctx context.Context, req *pb.TakeOverRequest) (*pb.TakeOverResponse, error) {
+	s, now, err := a.n.assessUnfenced(ctx, req)
+	if err != nil {
+		return nil, err
+	}
+	old := mountedPrimaryOf(a.n.cluster.State())
+	stopped := now.OnceStopped()
+	if err := a.n.checkTakeOver(s, req, stopped, old); err != nil {
+		return nil, adminError(err)
+	}
+	clean := old.IsMount() && !req.HasTarget && (now.PrimaryAnswers || old.Mount.Shutdown != 0)
+	resp := a.n.describeTakeOver(s, req, now, clean)
+	resp.Warnings = append(resp.Warnings, replacementWarnings(s, req)...)
+	return resp, nil
+}
+
+// TakeOver assesses the evidence of the nodes twice: before the fence, so that a refusal disturbs nothing, and after
+// it, which is the proof. FailedPrecondition means that no fence of this take-over remains.
+func (a *admin) TakeOver(ctx context.Context, req *pb.TakeOverRequest) (*pb.TakeOverResponse, error) {
+	s, before, err := a.n.assessUnfenced(ctx, req)
+	if err != nil {
+		return nil, err
+	}
 	if err := a.n.checkTakeOver(s, req, before, mountedPrimaryOf(a.n.cluster.State())); err != nil {
 		return nil, adminError(err)
 	}
 
-	begin := &command.BeginTakeOver{FollowEpoch: s.Follow.Epoch}
+	begin := &command.BeginTakeOver{FollowEpoch: s.Follow.Epoch, Address: req.Address}
 	begin.TakeOver = command.TakeOver{ID: req.Id, Holder: req.Holder, BeganUS: time.Now().UnixMicro()}
 	if _, err := a.n.cluster.Propose(ctx, begin); err != nil {
 		return nil, adminError(err)
@@ -65,13 +100,41 @@ func (a *admin) TakeOver(ctx context.Context, req *pb.TakeOverRequest) (*pb.Take
 		if _, liftErr := a.n.cluster.Propose(context.WithoutCancel(ctx), &command.RevokeTakeOver{ID: req.Id}); liftErr != nil {
 			return nil, status.Errorf(codes.Unavailable, "%v; could not lift the fence: %v", err, liftErr)
 		}
+		for _, warning := range replacementWarnings(s, req) { // lifting the fence does not revive the earlier one
+			err = fmt.Errorf("%w; nevertheless, %s", err, warning)
+		}
 		return nil, adminError(err)
 	}
-	if replaced := s.TakeOvers.Pending; replaced.ID != "" && replaced.Holder != req.Holder {
-		resp.Warnings = append(resp.Warnings, fmt.Sprintf("this replaces the take-over by %s, which will never be followed; "+
-			"stop any server there, whose commits this directory lacks", replaced.Holder))
-	}
+	resp.Warnings = append(resp.Warnings, replacementWarnings(s, req)...)
+	a.n.releaseNeverStarted(ctx)
 	return resp, nil
+}
+
+// replacementWarnings names the pending take-over of a state, which a request revokes.
+func replacementWarnings(s *cluster.State, req *pb.TakeOverRequest) []string {
+	replaced := s.TakeOvers.Pending
+	if replaced.ID == "" || replaced.Holder == req.Holder {
+		return nil
+	}
+	return []string{fmt.Sprintf("this replaces the take-over by %s, which will never be followed; "+
+		"stop any server there, whose commits this directory lacks", replaced.Holder)}
+}
+
+// releaseNeverStarted ends the leases that fsm.NeverStarted describes. After a failure, the next take-over does.
+func (n *Services) releaseNeverStarted(ctx context.Context) {
+	s := n.cluster.State()
+	var unused []uint64
+	for _, l := range s.Leases {
+		if fsm.NeverStarted(s, l.Mount.Mount) {
+			unused = append(unused, l.Number)
+		}
+	}
+	if len(unused) == 0 {
+		return
+	}
+	if _, err := n.cluster.Propose(ctx, &command.EndLeases{Leases: unused}); err != nil {
+		n.opt.Log.Warn("could not end the leases of directories that were never started", "leases", unused, "error", err)
+	}
 }
 
 func hostNames(s *cluster.State) (names []string) {
@@ -104,23 +167,34 @@ func (n *Services) collectFences(ctx context.Context, req *pb.TakeOverRequest, b
 	if err := n.checkTakeOver(s, req, after, old); err != nil {
 		return nil, err
 	}
-	resp := &pb.TakeOverResponse{Branch: s.Main, EndLsn: uint64(after.End), PrimaryAnswers: after.PrimaryAnswers}
-	resp.Clean = confirmed && fsm.EndsWithCheckpoint(after.End, old.Mount.Shutdown)
-	if !resp.Clean {
-		resp.Warnings = after.Caveats()
-	}
-	if after.Risk != nil {
-		resp.Warnings = append(resp.Warnings, after.Risk.Error())
-	}
-	if req.KeepsLimit && !after.WaitsForNodes() {
-		resp.Warnings = append(resp.Warnings, fmt.Sprintf("commits do not wait for the nodes (%s), so the last ones would be lost "+
-			"with this machine; name the nodes in that setting", after.Assumption()))
-	}
-	resp.Warnings = append(resp.Warnings, mismatchWarnings(s)...)
-	if after.Setting != nil {
-		resp.Setting = &after.Setting.Value
+	resp := n.describeTakeOver(s, req, after, confirmed && fsm.EndsWithCheckpoint(after.End, old.Mount.Shutdown))
+	if resp.Clean {
+		resp.ShutdownLsn = uint64(old.Mount.Shutdown)
 	}
 	return resp, nil
+}
+
+// describeTakeOver returns the response to a take-over that is not refused.
+func (n *Services) describeTakeOver(s *cluster.State, req *pb.TakeOverRequest, a succession.Assessment, clean bool) *pb.TakeOverResponse {
+	resp := &pb.TakeOverResponse{
+		Branch: s.Main, EndLsn: uint64(a.End), PrimaryAnswers: a.PrimaryAnswers, Clean: clean,
+		NodeSlots: n.follow.Slots.Known(), Address: req.Address,
+	}
+	if !clean {
+		resp.Warnings = a.Caveats()
+	}
+	if a.Risk != nil {
+		resp.Warnings = append(resp.Warnings, a.Risk.Error())
+	}
+	if req.KeepsLimit && !a.WaitsForNodes() {
+		resp.Warnings = append(resp.Warnings, fmt.Sprintf("commits do not wait for the nodes (%s), so the last ones would be lost "+
+			"with this machine; name the nodes in that setting", a.Assumption()))
+	}
+	resp.Warnings = append(resp.Warnings, mismatchWarnings(s)...)
+	if a.Setting != nil {
+		resp.Setting = &a.Setting.Value
+	}
+	return resp
 }
 
 var errTakeOverEnded = follow.StateErrorf("the take-over was given back, or replaced by a later one")
@@ -198,6 +272,7 @@ func (a *admin) GiveBack(ctx context.Context, req *pb.GiveBackRequest) (*pb.Take
 	if _, err := a.n.cluster.Propose(ctx, &command.RevokeTakeOver{ID: req.Id}); err != nil {
 		return nil, adminError(err)
 	}
+	a.n.releaseNeverStarted(ctx)
 	return a.n.awaitTakeOversStored(ctx), nil
 }
 

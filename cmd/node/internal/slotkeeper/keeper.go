@@ -230,6 +230,21 @@ func (k *Keeper) made(s *fsm.State) []string {
 	return k.needed(s)
 }
 
+// Known lists the slots that the source may have on any server.
+func (k *Keeper) Known(s *fsm.State) []string {
+	slots := k.made(s)
+	for _, r := range k.records() {
+		if r.Source == s.SourceName() {
+			slots = append(slots, r.Slots...)
+		}
+	}
+	for _, l := range s.Left {
+		slots = append(slots, l.Slot)
+	}
+	slices.Sort(slots)
+	return slices.Compact(slots)
+}
+
 // Run saves this node's records, and drops leftover slots while the node leads the source, until ctx ends.
 func (k *Keeper) Run(ctx context.Context) {
 	var adopted *fsm.State

@@ -134,7 +134,12 @@ func (k *Keeper) visitAll(ctx context.Context, list []*Leftover, patience time.D
 	var visiting sync.WaitGroup
 	for _, l := range list {
 		visiting.Go(func() {
-			if err := k.visit(ctx, l, patience); err != nil {
+			err := k.visit(ctx, l, patience)
+			if err != nil && fsm.IsReplacedServer(k.Cluster.State(), l.SlotServer) { // it is meant to stay down
+				k.Log.Info("forgetting the slots of a replaced primary", "slots", l.Remaining(), "server", l.Address, "error", err)
+				err = k.release(ctx, l, l.Slots)
+			}
+			if err != nil {
 				l.Err = fmt.Errorf("could not drop slot %s on %s: %w", strings.Join(l.Remaining(), ", "), l.Address, err)
 			} else {
 				k.Duties.Forget(duty.Slots, l.subject())

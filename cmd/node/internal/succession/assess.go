@@ -90,6 +90,16 @@ func (a Assessment) Confirm(hosts []string, fenced []Report) Assessment {
 	return Assess(hosts, fenced)
 }
 
+// OnceStopped returns the assessment that would follow if the primary were stopped now.
+func (a Assessment) OnceStopped() Assessment {
+	reports := slices.Clone(a.reports)
+	for i := range reports {
+		reports[i].PrimaryAnswers = false
+		reports[i].Asynchronous = false
+	}
+	return Assess(a.nodes(), reports)
+}
+
 // primaryRisk looks for commits that reach no node.
 func (a Assessment) primaryRisk(reports []Report) error {
 	for _, r := range reports {

@@ -657,6 +657,7 @@ type TakeOverRequest struct {
 	HasTarget     bool                   `protobuf:"varint,3,opt,name=has_target,json=hasTarget,proto3" json:"has_target,omitempty"`    // the caller accepts the loss of commits
 	Mount         bool                   `protobuf:"varint,4,opt,name=mount,proto3" json:"mount,omitempty"`                             // the successor can start at once, so the primary may still be running
 	KeepsLimit    bool                   `protobuf:"varint,5,opt,name=keeps_limit,json=keepsLimit,proto3" json:"keeps_limit,omitempty"` // the successor evicts pages, as in MountReport
+	Address       string                 `protobuf:"bytes,6,opt,name=address,proto3" json:"address,omitempty"`                          // HOST:PORT of the successor; empty: one that is attached, or will be
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -726,6 +727,13 @@ func (x *TakeOverRequest) GetKeepsLimit() bool {
 	return false
 }
 
+func (x *TakeOverRequest) GetAddress() string {
+	if x != nil {
+		return x.Address
+	}
+	return ""
+}
+
 type TakeOverResponse struct {
 	state          protoimpl.MessageState `protogen:"open.v1"`
 	Branch         uint32                 `protobuf:"varint,1,opt,name=branch,proto3" json:"branch,omitempty"`
@@ -733,7 +741,10 @@ type TakeOverResponse struct {
 	PrimaryAnswers bool                   `protobuf:"varint,3,opt,name=primary_answers,json=primaryAnswers,proto3" json:"primary_answers,omitempty"`
 	Setting        *string                `protobuf:"bytes,4,opt,name=setting,proto3,oneof" json:"setting,omitempty"` // synchronous_standby_names as last seen
 	Warnings       []string               `protobuf:"bytes,5,rep,name=warnings,proto3" json:"warnings,omitempty"`
-	Clean          bool                   `protobuf:"varint,6,opt,name=clean,proto3" json:"clean,omitempty"` // end_lsn follows the old primary's shutdown checkpoint, and no server has started there since
+	Clean          bool                   `protobuf:"varint,6,opt,name=clean,proto3" json:"clean,omitempty"`                                // end_lsn follows the old primary's shutdown checkpoint, and no server has started there since
+	ShutdownLsn    uint64                 `protobuf:"varint,7,opt,name=shutdown_lsn,json=shutdownLsn,proto3" json:"shutdown_lsn,omitempty"` // with clean: where that checkpoint begins
+	NodeSlots      []string               `protobuf:"bytes,8,rep,name=node_slots,json=nodeSlots,proto3" json:"node_slots,omitempty"`        // the replication slots that the nodes may have on the old primary
+	Address        string                 `protobuf:"bytes,9,opt,name=address,proto3" json:"address,omitempty"`                             // that of the request, which earlier releases ignore
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -808,6 +819,27 @@ func (x *TakeOverResponse) GetClean() bool {
 		return x.Clean
 	}
 	return false
+}
+
+func (x *TakeOverResponse) GetShutdownLsn() uint64 {
+	if x != nil {
+		return x.ShutdownLsn
+	}
+	return 0
+}
+
+func (x *TakeOverResponse) GetNodeSlots() []string {
+	if x != nil {
+		return x.NodeSlots
+	}
+	return nil
+}
+
+func (x *TakeOverResponse) GetAddress() string {
+	if x != nil {
+		return x.Address
+	}
+	return ""
 }
 
 type ConfirmTakeOverRequest struct {
@@ -2549,6 +2581,7 @@ type PutFreeSpaceRequest struct {
 	Timeline      uint32                 `protobuf:"varint,3,opt,name=timeline,proto3" json:"timeline,omitempty"`
 	Part          []byte                 `protobuf:"bytes,4,opt,name=part,proto3" json:"part,omitempty"` // of the maps, which the node does not interpret
 	Last          bool                   `protobuf:"varint,5,opt,name=last,proto3" json:"last,omitempty"`
+	ShutdownFiles bool                   `protobuf:"varint,6,opt,name=shutdown_files,json=shutdownFiles,proto3" json:"shutdown_files,omitempty"` // the parts are those files instead, which are identified by the mount alone
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2618,6 +2651,13 @@ func (x *PutFreeSpaceRequest) GetLast() bool {
 	return false
 }
 
+func (x *PutFreeSpaceRequest) GetShutdownFiles() bool {
+	if x != nil {
+		return x.ShutdownFiles
+	}
+	return false
+}
+
 type PutFreeSpaceResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	unknownFields protoimpl.UnknownFields
@@ -2655,11 +2695,12 @@ func (*PutFreeSpaceResponse) Descriptor() ([]byte, []int) {
 }
 
 type GetFreeSpaceRequest struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	SystemId      uint64                 `protobuf:"varint,1,opt,name=system_id,json=systemId,proto3" json:"system_id,omitempty"`
-	Timeline      uint32                 `protobuf:"varint,2,opt,name=timeline,proto3" json:"timeline,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state           protoimpl.MessageState `protogen:"open.v1"`
+	SystemId        uint64                 `protobuf:"varint,1,opt,name=system_id,json=systemId,proto3" json:"system_id,omitempty"`
+	Timeline        uint32                 `protobuf:"varint,2,opt,name=timeline,proto3" json:"timeline,omitempty"`
+	ShutdownFilesOf string                 `protobuf:"bytes,3,opt,name=shutdown_files_of,json=shutdownFilesOf,proto3" json:"shutdown_files_of,omitempty"` // instead: the ID of the take-over that has created a mount; requires the role admin
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *GetFreeSpaceRequest) Reset() {
@@ -2704,6 +2745,13 @@ func (x *GetFreeSpaceRequest) GetTimeline() uint32 {
 		return x.Timeline
 	}
 	return 0
+}
+
+func (x *GetFreeSpaceRequest) GetShutdownFilesOf() string {
+	if x != nil {
+		return x.ShutdownFilesOf
+	}
+	return ""
 }
 
 type GetFreeSpaceResponse struct {
@@ -7270,7 +7318,7 @@ const file_everpage_v1_admin_proto_rawDesc = "" +
 	"\x13AcceptServerRequest\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x1f\n" +
 	"\vnew_history\x18\x02 \x01(\bR\n" +
-	"newHistory\"\x8f\x01\n" +
+	"newHistory\"\xa9\x01\n" +
 	"\x0fTakeOverRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x16\n" +
 	"\x06holder\x18\x02 \x01(\tR\x06holder\x12\x1d\n" +
@@ -7278,14 +7326,19 @@ const file_everpage_v1_admin_proto_rawDesc = "" +
 	"has_target\x18\x03 \x01(\bR\thasTarget\x12\x14\n" +
 	"\x05mount\x18\x04 \x01(\bR\x05mount\x12\x1f\n" +
 	"\vkeeps_limit\x18\x05 \x01(\bR\n" +
-	"keepsLimit\"\xc9\x01\n" +
+	"keepsLimit\x12\x18\n" +
+	"\aaddress\x18\x06 \x01(\tR\aaddress\"\xa5\x02\n" +
 	"\x10TakeOverResponse\x12\x16\n" +
 	"\x06branch\x18\x01 \x01(\rR\x06branch\x12\x17\n" +
 	"\aend_lsn\x18\x02 \x01(\x04R\x06endLsn\x12'\n" +
 	"\x0fprimary_answers\x18\x03 \x01(\bR\x0eprimaryAnswers\x12\x1d\n" +
 	"\asetting\x18\x04 \x01(\tH\x00R\asetting\x88\x01\x01\x12\x1a\n" +
 	"\bwarnings\x18\x05 \x03(\tR\bwarnings\x12\x14\n" +
-	"\x05clean\x18\x06 \x01(\bR\x05cleanB\n" +
+	"\x05clean\x18\x06 \x01(\bR\x05clean\x12!\n" +
+	"\fshutdown_lsn\x18\a \x01(\x04R\vshutdownLsn\x12\x1d\n" +
+	"\n" +
+	"node_slots\x18\b \x03(\tR\tnodeSlots\x12\x18\n" +
+	"\aaddress\x18\t \x01(\tR\aaddressB\n" +
 	"\n" +
 	"\b_setting\"(\n" +
 	"\x16ConfirmTakeOverRequest\x12\x0e\n" +
@@ -7443,17 +7496,19 @@ const file_everpage_v1_admin_proto_rawDesc = "" +
 	"keepsLimit\x12 \n" +
 	"\vunconfirmed\x18\x06 \x01(\bR\vunconfirmed\x12\x1d\n" +
 	"\n" +
-	"kept_lease\x18\a \x01(\x04R\tkeptLease\"\x8c\x01\n" +
+	"kept_lease\x18\a \x01(\x04R\tkeptLease\"\xb3\x01\n" +
 	"\x13PutFreeSpaceRequest\x12\x14\n" +
 	"\x05mount\x18\x01 \x01(\tR\x05mount\x12\x1b\n" +
 	"\tsystem_id\x18\x02 \x01(\x04R\bsystemId\x12\x1a\n" +
 	"\btimeline\x18\x03 \x01(\rR\btimeline\x12\x12\n" +
 	"\x04part\x18\x04 \x01(\fR\x04part\x12\x12\n" +
-	"\x04last\x18\x05 \x01(\bR\x04last\"\x16\n" +
-	"\x14PutFreeSpaceResponse\"N\n" +
+	"\x04last\x18\x05 \x01(\bR\x04last\x12%\n" +
+	"\x0eshutdown_files\x18\x06 \x01(\bR\rshutdownFiles\"\x16\n" +
+	"\x14PutFreeSpaceResponse\"z\n" +
 	"\x13GetFreeSpaceRequest\x12\x1b\n" +
 	"\tsystem_id\x18\x01 \x01(\x04R\bsystemId\x12\x1a\n" +
-	"\btimeline\x18\x02 \x01(\rR\btimeline\"A\n" +
+	"\btimeline\x18\x02 \x01(\rR\btimeline\x12*\n" +
+	"\x11shutdown_files_of\x18\x03 \x01(\tR\x0fshutdownFilesOf\"A\n" +
 	"\x14GetFreeSpaceResponse\x12\x12\n" +
 	"\x04maps\x18\x01 \x01(\fR\x04maps\x12\x15\n" +
 	"\x06age_us\x18\x02 \x01(\x03R\x05ageUs\"\xd8\a\n" +
@@ -7833,12 +7888,13 @@ const file_everpage_v1_admin_proto_rawDesc = "" +
 	"\x05hosts\x18\x02 \x03(\tR\x05hosts\"\x18\n" +
 	"\x16ListAuthoritiesRequest\";\n" +
 	"\x17ListAuthoritiesResponse\x12 \n" +
-	"\vauthorities\x18\x01 \x03(\fR\vauthorities2\xdd\x19\n" +
+	"\vauthorities\x18\x01 \x03(\fR\vauthorities2\xab\x1a\n" +
 	"\fAdminService\x12A\n" +
 	"\x06Attach\x12\x1a.everpage.v1.AttachRequest\x1a\x1b.everpage.v1.AttachResponse\x12A\n" +
 	"\x06Detach\x12\x1a.everpage.v1.DetachRequest\x1a\x1b.everpage.v1.DetachResponse\x12M\n" +
 	"\fAcceptServer\x12 .everpage.v1.AcceptServerRequest\x1a\x1b.everpage.v1.AttachResponse\x12G\n" +
-	"\bTakeOver\x12\x1c.everpage.v1.TakeOverRequest\x1a\x1d.everpage.v1.TakeOverResponse\x12T\n" +
+	"\bTakeOver\x12\x1c.everpage.v1.TakeOverRequest\x1a\x1d.everpage.v1.TakeOverResponse\x12L\n" +
+	"\rCheckTakeOver\x12\x1c.everpage.v1.TakeOverRequest\x1a\x1d.everpage.v1.TakeOverResponse\x12T\n" +
 	"\x0fConfirmTakeOver\x12#.everpage.v1.ConfirmTakeOverRequest\x1a\x1c.everpage.v1.TakeOverOutcome\x12F\n" +
 	"\bGiveBack\x12\x1c.everpage.v1.GiveBackRequest\x1a\x1c.everpage.v1.TakeOverOutcome\x12P\n" +
 	"\vDropHistory\x12\x1f.everpage.v1.DropHistoryRequest\x1a .everpage.v1.DropHistoryResponse\x12A\n" +
@@ -8068,86 +8124,88 @@ var file_everpage_v1_admin_proto_depIdxs = []int32{
 	16,  // 52: everpage.v1.AdminService.Detach:input_type -> everpage.v1.DetachRequest
 	8,   // 53: everpage.v1.AdminService.AcceptServer:input_type -> everpage.v1.AcceptServerRequest
 	9,   // 54: everpage.v1.AdminService.TakeOver:input_type -> everpage.v1.TakeOverRequest
-	11,  // 55: everpage.v1.AdminService.ConfirmTakeOver:input_type -> everpage.v1.ConfirmTakeOverRequest
-	12,  // 56: everpage.v1.AdminService.GiveBack:input_type -> everpage.v1.GiveBackRequest
-	17,  // 57: everpage.v1.AdminService.DropHistory:input_type -> everpage.v1.DropHistoryRequest
-	22,  // 58: everpage.v1.AdminService.Status:input_type -> everpage.v1.StatusRequest
-	45,  // 59: everpage.v1.AdminService.Info:input_type -> everpage.v1.InfoRequest
-	55,  // 60: everpage.v1.AdminService.ReserveTimeline:input_type -> everpage.v1.ReserveTimelineRequest
-	28,  // 61: everpage.v1.AdminService.ReportMount:input_type -> everpage.v1.ReportMountRequest
-	32,  // 62: everpage.v1.AdminService.ReleaseMount:input_type -> everpage.v1.ReleaseMountRequest
-	33,  // 63: everpage.v1.AdminService.CheckMount:input_type -> everpage.v1.CheckMountRequest
-	30,  // 64: everpage.v1.AdminService.WatchMount:input_type -> everpage.v1.WatchMountRequest
-	35,  // 65: everpage.v1.AdminService.PutFreeSpace:input_type -> everpage.v1.PutFreeSpaceRequest
-	37,  // 66: everpage.v1.AdminService.GetFreeSpace:input_type -> everpage.v1.GetFreeSpaceRequest
-	57,  // 67: everpage.v1.AdminService.ReadTail:input_type -> everpage.v1.ReadTailRequest
-	59,  // 68: everpage.v1.AdminService.ReadWALFile:input_type -> everpage.v1.ReadWALFileRequest
-	53,  // 69: everpage.v1.AdminService.Check:input_type -> everpage.v1.CheckRequest
-	42,  // 70: everpage.v1.AdminService.Repair:input_type -> everpage.v1.RepairRequest
-	61,  // 71: everpage.v1.AdminService.SetNode:input_type -> everpage.v1.SetNodeRequest
-	63,  // 72: everpage.v1.AdminService.ListShards:input_type -> everpage.v1.ListShardsRequest
-	67,  // 73: everpage.v1.AdminService.MoveShard:input_type -> everpage.v1.MoveShardRequest
-	69,  // 74: everpage.v1.AdminService.SetCluster:input_type -> everpage.v1.SetClusterRequest
-	20,  // 75: everpage.v1.AdminService.ForgetServer:input_type -> everpage.v1.ForgetServerRequest
-	71,  // 76: everpage.v1.AdminService.ListChunks:input_type -> everpage.v1.ListChunksRequest
-	75,  // 77: everpage.v1.AdminService.MoveChunk:input_type -> everpage.v1.MoveChunkRequest
-	77,  // 78: everpage.v1.AdminService.MakeToken:input_type -> everpage.v1.MakeTokenRequest
-	79,  // 79: everpage.v1.AdminService.IssueCertificate:input_type -> everpage.v1.IssueCertificateRequest
-	98,  // 80: everpage.v1.AdminService.IssueEndpointCertificate:input_type -> everpage.v1.IssueEndpointCertificateRequest
-	99,  // 81: everpage.v1.AdminService.ListAuthorities:input_type -> everpage.v1.ListAuthoritiesRequest
-	81,  // 82: everpage.v1.AdminService.ListCertificates:input_type -> everpage.v1.ListCertificatesRequest
-	84,  // 83: everpage.v1.AdminService.RevokeCertificate:input_type -> everpage.v1.RevokeCertificateRequest
-	86,  // 84: everpage.v1.AdminService.RotateSecrets:input_type -> everpage.v1.RotateSecretsRequest
-	48,  // 85: everpage.v1.AdminService.ReportProof:input_type -> everpage.v1.ReportProofRequest
-	0,   // 86: everpage.v1.AdminService.Activity:input_type -> everpage.v1.ActivityRequest
-	88,  // 87: everpage.v1.AdminService.ListNotable:input_type -> everpage.v1.ListNotableRequest
-	94,  // 88: everpage.v1.AdminService.ListWrites:input_type -> everpage.v1.ListWritesRequest
-	109, // 89: everpage.v1.AdminService.AddSource:input_type -> everpage.v1.AddSourceRequest
-	110, // 90: everpage.v1.AdminService.ListSources:input_type -> everpage.v1.ListSourcesRequest
-	111, // 91: everpage.v1.AdminService.RemoveSource:input_type -> everpage.v1.RemoveSourceRequest
-	6,   // 92: everpage.v1.AdminService.Attach:output_type -> everpage.v1.AttachResponse
-	19,  // 93: everpage.v1.AdminService.Detach:output_type -> everpage.v1.DetachResponse
-	6,   // 94: everpage.v1.AdminService.AcceptServer:output_type -> everpage.v1.AttachResponse
-	10,  // 95: everpage.v1.AdminService.TakeOver:output_type -> everpage.v1.TakeOverResponse
-	13,  // 96: everpage.v1.AdminService.ConfirmTakeOver:output_type -> everpage.v1.TakeOverOutcome
-	13,  // 97: everpage.v1.AdminService.GiveBack:output_type -> everpage.v1.TakeOverOutcome
-	18,  // 98: everpage.v1.AdminService.DropHistory:output_type -> everpage.v1.DropHistoryResponse
-	23,  // 99: everpage.v1.AdminService.Status:output_type -> everpage.v1.StatusResponse
-	46,  // 100: everpage.v1.AdminService.Info:output_type -> everpage.v1.InfoResponse
-	56,  // 101: everpage.v1.AdminService.ReserveTimeline:output_type -> everpage.v1.ReserveTimelineResponse
-	34,  // 102: everpage.v1.AdminService.ReportMount:output_type -> everpage.v1.MountResponse
-	34,  // 103: everpage.v1.AdminService.ReleaseMount:output_type -> everpage.v1.MountResponse
-	34,  // 104: everpage.v1.AdminService.CheckMount:output_type -> everpage.v1.MountResponse
-	31,  // 105: everpage.v1.AdminService.WatchMount:output_type -> everpage.v1.MountStanding
-	36,  // 106: everpage.v1.AdminService.PutFreeSpace:output_type -> everpage.v1.PutFreeSpaceResponse
-	38,  // 107: everpage.v1.AdminService.GetFreeSpace:output_type -> everpage.v1.GetFreeSpaceResponse
-	58,  // 108: everpage.v1.AdminService.ReadTail:output_type -> everpage.v1.ReadTailResponse
-	60,  // 109: everpage.v1.AdminService.ReadWALFile:output_type -> everpage.v1.ReadWALFileResponse
-	54,  // 110: everpage.v1.AdminService.Check:output_type -> everpage.v1.CheckResponse
-	43,  // 111: everpage.v1.AdminService.Repair:output_type -> everpage.v1.RepairResponse
-	62,  // 112: everpage.v1.AdminService.SetNode:output_type -> everpage.v1.SetNodeResponse
-	64,  // 113: everpage.v1.AdminService.ListShards:output_type -> everpage.v1.ListShardsResponse
-	68,  // 114: everpage.v1.AdminService.MoveShard:output_type -> everpage.v1.MoveShardResponse
-	70,  // 115: everpage.v1.AdminService.SetCluster:output_type -> everpage.v1.SetClusterResponse
-	21,  // 116: everpage.v1.AdminService.ForgetServer:output_type -> everpage.v1.ForgetServerResponse
-	73,  // 117: everpage.v1.AdminService.ListChunks:output_type -> everpage.v1.ListChunksResponse
-	76,  // 118: everpage.v1.AdminService.MoveChunk:output_type -> everpage.v1.MoveChunkResponse
-	78,  // 119: everpage.v1.AdminService.MakeToken:output_type -> everpage.v1.MakeTokenResponse
-	80,  // 120: everpage.v1.AdminService.IssueCertificate:output_type -> everpage.v1.IssueCertificateResponse
-	80,  // 121: everpage.v1.AdminService.IssueEndpointCertificate:output_type -> everpage.v1.IssueCertificateResponse
-	100, // 122: everpage.v1.AdminService.ListAuthorities:output_type -> everpage.v1.ListAuthoritiesResponse
-	82,  // 123: everpage.v1.AdminService.ListCertificates:output_type -> everpage.v1.ListCertificatesResponse
-	85,  // 124: everpage.v1.AdminService.RevokeCertificate:output_type -> everpage.v1.RevokeCertificateResponse
-	87,  // 125: everpage.v1.AdminService.RotateSecrets:output_type -> everpage.v1.RotateSecretsResponse
-	49,  // 126: everpage.v1.AdminService.ReportProof:output_type -> everpage.v1.ReportProofResponse
-	1,   // 127: everpage.v1.AdminService.Activity:output_type -> everpage.v1.ActivityResponse
-	89,  // 128: everpage.v1.AdminService.ListNotable:output_type -> everpage.v1.ListNotableResponse
-	95,  // 129: everpage.v1.AdminService.ListWrites:output_type -> everpage.v1.ListWritesResponse
-	6,   // 130: everpage.v1.AdminService.AddSource:output_type -> everpage.v1.AttachResponse
-	112, // 131: everpage.v1.AdminService.ListSources:output_type -> everpage.v1.ListSourcesResponse
-	113, // 132: everpage.v1.AdminService.RemoveSource:output_type -> everpage.v1.RemoveSourceResponse
-	92,  // [92:133] is the sub-list for method output_type
-	51,  // [51:92] is the sub-list for method input_type
+	9,   // 55: everpage.v1.AdminService.CheckTakeOver:input_type -> everpage.v1.TakeOverRequest
+	11,  // 56: everpage.v1.AdminService.ConfirmTakeOver:input_type -> everpage.v1.ConfirmTakeOverRequest
+	12,  // 57: everpage.v1.AdminService.GiveBack:input_type -> everpage.v1.GiveBackRequest
+	17,  // 58: everpage.v1.AdminService.DropHistory:input_type -> everpage.v1.DropHistoryRequest
+	22,  // 59: everpage.v1.AdminService.Status:input_type -> everpage.v1.StatusRequest
+	45,  // 60: everpage.v1.AdminService.Info:input_type -> everpage.v1.InfoRequest
+	55,  // 61: everpage.v1.AdminService.ReserveTimeline:input_type -> everpage.v1.ReserveTimelineRequest
+	28,  // 62: everpage.v1.AdminService.ReportMount:input_type -> everpage.v1.ReportMountRequest
+	32,  // 63: everpage.v1.AdminService.ReleaseMount:input_type -> everpage.v1.ReleaseMountRequest
+	33,  // 64: everpage.v1.AdminService.CheckMount:input_type -> everpage.v1.CheckMountRequest
+	30,  // 65: everpage.v1.AdminService.WatchMount:input_type -> everpage.v1.WatchMountRequest
+	35,  // 66: everpage.v1.AdminService.PutFreeSpace:input_type -> everpage.v1.PutFreeSpaceRequest
+	37,  // 67: everpage.v1.AdminService.GetFreeSpace:input_type -> everpage.v1.GetFreeSpaceRequest
+	57,  // 68: everpage.v1.AdminService.ReadTail:input_type -> everpage.v1.ReadTailRequest
+	59,  // 69: everpage.v1.AdminService.ReadWALFile:input_type -> everpage.v1.ReadWALFileRequest
+	53,  // 70: everpage.v1.AdminService.Check:input_type -> everpage.v1.CheckRequest
+	42,  // 71: everpage.v1.AdminService.Repair:input_type -> everpage.v1.RepairRequest
+	61,  // 72: everpage.v1.AdminService.SetNode:input_type -> everpage.v1.SetNodeRequest
+	63,  // 73: everpage.v1.AdminService.ListShards:input_type -> everpage.v1.ListShardsRequest
+	67,  // 74: everpage.v1.AdminService.MoveShard:input_type -> everpage.v1.MoveShardRequest
+	69,  // 75: everpage.v1.AdminService.SetCluster:input_type -> everpage.v1.SetClusterRequest
+	20,  // 76: everpage.v1.AdminService.ForgetServer:input_type -> everpage.v1.ForgetServerRequest
+	71,  // 77: everpage.v1.AdminService.ListChunks:input_type -> everpage.v1.ListChunksRequest
+	75,  // 78: everpage.v1.AdminService.MoveChunk:input_type -> everpage.v1.MoveChunkRequest
+	77,  // 79: everpage.v1.AdminService.MakeToken:input_type -> everpage.v1.MakeTokenRequest
+	79,  // 80: everpage.v1.AdminService.IssueCertificate:input_type -> everpage.v1.IssueCertificateRequest
+	98,  // 81: everpage.v1.AdminService.IssueEndpointCertificate:input_type -> everpage.v1.IssueEndpointCertificateRequest
+	99,  // 82: everpage.v1.AdminService.ListAuthorities:input_type -> everpage.v1.ListAuthoritiesRequest
+	81,  // 83: everpage.v1.AdminService.ListCertificates:input_type -> everpage.v1.ListCertificatesRequest
+	84,  // 84: everpage.v1.AdminService.RevokeCertificate:input_type -> everpage.v1.RevokeCertificateRequest
+	86,  // 85: everpage.v1.AdminService.RotateSecrets:input_type -> everpage.v1.RotateSecretsRequest
+	48,  // 86: everpage.v1.AdminService.ReportProof:input_type -> everpage.v1.ReportProofRequest
+	0,   // 87: everpage.v1.AdminService.Activity:input_type -> everpage.v1.ActivityRequest
+	88,  // 88: everpage.v1.AdminService.ListNotable:input_type -> everpage.v1.ListNotableRequest
+	94,  // 89: everpage.v1.AdminService.ListWrites:input_type -> everpage.v1.ListWritesRequest
+	109, // 90: everpage.v1.AdminService.AddSource:input_type -> everpage.v1.AddSourceRequest
+	110, // 91: everpage.v1.AdminService.ListSources:input_type -> everpage.v1.ListSourcesRequest
+	111, // 92: everpage.v1.AdminService.RemoveSource:input_type -> everpage.v1.RemoveSourceRequest
+	6,   // 93: everpage.v1.AdminService.Attach:output_type -> everpage.v1.AttachResponse
+	19,  // 94: everpage.v1.AdminService.Detach:output_type -> everpage.v1.DetachResponse
+	6,   // 95: everpage.v1.AdminService.AcceptServer:output_type -> everpage.v1.AttachResponse
+	10,  // 96: everpage.v1.AdminService.TakeOver:output_type -> everpage.v1.TakeOverResponse
+	10,  // 97: everpage.v1.AdminService.CheckTakeOver:output_type -> everpage.v1.TakeOverResponse
+	13,  // 98: everpage.v1.AdminService.ConfirmTakeOver:output_type -> everpage.v1.TakeOverOutcome
+	13,  // 99: everpage.v1.AdminService.GiveBack:output_type -> everpage.v1.TakeOverOutcome
+	18,  // 100: everpage.v1.AdminService.DropHistory:output_type -> everpage.v1.DropHistoryResponse
+	23,  // 101: everpage.v1.AdminService.Status:output_type -> everpage.v1.StatusResponse
+	46,  // 102: everpage.v1.AdminService.Info:output_type -> everpage.v1.InfoResponse
+	56,  // 103: everpage.v1.AdminService.ReserveTimeline:output_type -> everpage.v1.ReserveTimelineResponse
+	34,  // 104: everpage.v1.AdminService.ReportMount:output_type -> everpage.v1.MountResponse
+	34,  // 105: everpage.v1.AdminService.ReleaseMount:output_type -> everpage.v1.MountResponse
+	34,  // 106: everpage.v1.AdminService.CheckMount:output_type -> everpage.v1.MountResponse
+	31,  // 107: everpage.v1.AdminService.WatchMount:output_type -> everpage.v1.MountStanding
+	36,  // 108: everpage.v1.AdminService.PutFreeSpace:output_type -> everpage.v1.PutFreeSpaceResponse
+	38,  // 109: everpage.v1.AdminService.GetFreeSpace:output_type -> everpage.v1.GetFreeSpaceResponse
+	58,  // 110: everpage.v1.AdminService.ReadTail:output_type -> everpage.v1.ReadTailResponse
+	60,  // 111: everpage.v1.AdminService.ReadWALFile:output_type -> everpage.v1.ReadWALFileResponse
+	54,  // 112: everpage.v1.AdminService.Check:output_type -> everpage.v1.CheckResponse
+	43,  // 113: everpage.v1.AdminService.Repair:output_type -> everpage.v1.RepairResponse
+	62,  // 114: everpage.v1.AdminService.SetNode:output_type -> everpage.v1.SetNodeResponse
+	64,  // 115: everpage.v1.AdminService.ListShards:output_type -> everpage.v1.ListShardsResponse
+	68,  // 116: everpage.v1.AdminService.MoveShard:output_type -> everpage.v1.MoveShardResponse
+	70,  // 117: everpage.v1.AdminService.SetCluster:output_type -> everpage.v1.SetClusterResponse
+	21,  // 118: everpage.v1.AdminService.ForgetServer:output_type -> everpage.v1.ForgetServerResponse
+	73,  // 119: everpage.v1.AdminService.ListChunks:output_type -> everpage.v1.ListChunksResponse
+	76,  // 120: everpage.v1.AdminService.MoveChunk:output_type -> everpage.v1.MoveChunkResponse
+	78,  // 121: everpage.v1.AdminService.MakeToken:output_type -> everpage.v1.MakeTokenResponse
+	80,  // 122: everpage.v1.AdminService.IssueCertificate:output_type -> everpage.v1.IssueCertificateResponse
+	80,  // 123: everpage.v1.AdminService.IssueEndpointCertificate:output_type -> everpage.v1.IssueCertificateResponse
+	100, // 124: everpage.v1.AdminService.ListAuthorities:output_type -> everpage.v1.ListAuthoritiesResponse
+	82,  // 125: everpage.v1.AdminService.ListCertificates:output_type -> everpage.v1.ListCertificatesResponse
+	85,  // 126: everpage.v1.AdminService.RevokeCertificate:output_type -> everpage.v1.RevokeCertificateResponse
+	87,  // 127: everpage.v1.AdminService.RotateSecrets:output_type -> everpage.v1.RotateSecretsResponse
+	49,  // 128: everpage.v1.AdminService.ReportProof:output_type -> everpage.v1.ReportProofResponse
+	1,   // 129: everpage.v1.AdminService.Activity:output_type -> everpage.v1.ActivityResponse
+	89,  // 130: everpage.v1.AdminService.ListNotable:output_type -> everpage.v1.ListNotableResponse
+	95,  // 131: everpage.v1.AdminService.ListWrites:output_type -> everpage.v1.ListWritesResponse
+	6,   // 132: everpage.v1.AdminService.AddSource:output_type -> everpage.v1.AttachResponse
+	112, // 133: everpage.v1.AdminService.ListSources:output_type -> everpage.v1.ListSourcesResponse
+	113, // 134: everpage.v1.AdminService.RemoveSource:output_type -> everpage.v1.RemoveSourceResponse
+	93,  // [93:135] is the sub-list for method output_type
+	51,  // [51:93] is the sub-list for method input_type
 	51,  // [51:51] is the sub-list for extension type_name
 	51,  // [51:51] is the sub-list for extension extendee
 	0,   // [0:51] is the sub-list for field type_name

@@ -22,6 +22,7 @@ const (
 	AdminService_Detach_FullMethodName                   = "/everpage.v1.AdminService/Detach"
 	AdminService_AcceptServer_FullMethodName             = "/everpage.v1.AdminService/AcceptServer"
 	AdminService_TakeOver_FullMethodName                 = "/everpage.v1.AdminService/TakeOver"
+	AdminService_CheckTakeOver_FullMethodName            = "/everpage.v1.AdminService/CheckTakeOver"
 	AdminService_ConfirmTakeOver_FullMethodName          = "/everpage.v1.AdminService/ConfirmTakeOver"
 	AdminService_GiveBack_FullMethodName                 = "/everpage.v1.AdminService/GiveBack"
 	AdminService_DropHistory_FullMethodName              = "/everpage.v1.AdminService/DropHistory"
@@ -74,6 +75,8 @@ type AdminServiceClient interface {
 	// TakeOver fences the primary, and returns the end of the acknowledged WAL. After FailedPrecondition, no fence of this
 	// take-over remains. After an error such as a timeout, the caller must call GiveBack.
 	TakeOver(ctx context.Context, in *TakeOverRequest, opts ...grpc.CallOption) (*TakeOverResponse, error)
+	// CheckTakeOver changes nothing. It returns the refusal or the warnings of a take-over after the primary is stopped.
+	CheckTakeOver(ctx context.Context, in *TakeOverRequest, opts ...grpc.CallOption) (*TakeOverResponse, error)
 	// ConfirmTakeOver fails with FailedPrecondition if a take-over was given back or replaced.
 	ConfirmTakeOver(ctx context.Context, in *ConfirmTakeOverRequest, opts ...grpc.CallOption) (*TakeOverOutcome, error)
 	// GiveBack lifts the fence of a take-over whose successor is not followed yet, and bars that successor.
@@ -92,7 +95,7 @@ type AdminServiceClient interface {
 	CheckMount(ctx context.Context, in *CheckMountRequest, opts ...grpc.CallOption) (*MountResponse, error)
 	// WatchMount tells a mounted primary of take-overs, and tells this node whether that primary is shut down.
 	WatchMount(ctx context.Context, in *WatchMountRequest, opts ...grpc.CallOption) (*MountStanding, error)
-	// PutFreeSpace replaces the free space maps that this node keeps for the successor of a mounted primary.
+	// PutFreeSpace replaces the free space maps, or the shutdown files, that this node keeps for the successor of a mounted primary.
 	PutFreeSpace(ctx context.Context, opts ...grpc.CallOption) (grpc.ClientStreamingClient[PutFreeSpaceRequest, PutFreeSpaceResponse], error)
 	// GetFreeSpace returns them.
 	GetFreeSpace(ctx context.Context, in *GetFreeSpaceRequest, opts ...grpc.CallOption) (*GetFreeSpaceResponse, error)
@@ -189,6 +192,16 @@ func (c *adminServiceClient) TakeOver(ctx context.Context, in *TakeOverRequest, 
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(TakeOverResponse)
 	err := c.cc.Invoke(ctx, AdminService_TakeOver_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *adminServiceClient) CheckTakeOver(ctx context.Context, in *TakeOverRequest, opts ...grpc.CallOption) (*TakeOverResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(TakeOverResponse)
+	err := c.cc.Invoke(ctx, AdminService_CheckTakeOver_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -608,6 +621,8 @@ type AdminServiceServer interface {
 	// TakeOver fences the primary, and returns the end of the acknowledged WAL. After FailedPrecondition, no fence of this
 	// take-over remains. After an error such as a timeout, the caller must call GiveBack.
 	TakeOver(context.Context, *TakeOverRequest) (*TakeOverResponse, error)
+	// CheckTakeOver changes nothing. It returns the refusal or the warnings of a take-over after the primary is stopped.
+	CheckTakeOver(context.Context, *TakeOverRequest) (*TakeOverResponse, error)
 	// ConfirmTakeOver fails with FailedPrecondition if a take-over was given back or replaced.
 	ConfirmTakeOver(context.Context, *ConfirmTakeOverRequest) (*TakeOverOutcome, error)
 	// GiveBack lifts the fence of a take-over whose successor is not followed yet, and bars that successor.
@@ -626,7 +641,7 @@ type AdminServiceServer interface {
 	CheckMount(context.Context, *CheckMountRequest) (*MountResponse, error)
 	// WatchMount tells a mounted primary of take-overs, and tells this node whether that primary is shut down.
 	WatchMount(context.Context, *WatchMountRequest) (*MountStanding, error)
-	// PutFreeSpace replaces the free space maps that this node keeps for the successor of a mounted primary.
+	// PutFreeSpace replaces the free space maps, or the shutdown files, that this node keeps for the successor of a mounted primary.
 	PutFreeSpace(grpc.ClientStreamingServer[PutFreeSpaceRequest, PutFreeSpaceResponse]) error
 	// GetFreeSpace returns them.
 	GetFreeSpace(context.Context, *GetFreeSpaceRequest) (*GetFreeSpaceResponse, error)
@@ -700,6 +715,9 @@ func (UnimplementedAdminServiceServer) AcceptServer(context.Context, *AcceptServ
 }
 func (UnimplementedAdminServiceServer) TakeOver(context.Context, *TakeOverRequest) (*TakeOverResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method TakeOver not implemented")
+}
+func (UnimplementedAdminServiceServer) CheckTakeOver(context.Context, *TakeOverRequest) (*TakeOverResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method CheckTakeOver not implemented")
 }
 func (UnimplementedAdminServiceServer) ConfirmTakeOver(context.Context, *ConfirmTakeOverRequest) (*TakeOverOutcome, error) {
 	return nil, status.Error(codes.Unimplemented, "method ConfirmTakeOver not implemented")
@@ -901,6 +919,24 @@ func _AdminService_TakeOver_Handler(srv interface{}, ctx context.Context, dec fu
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(AdminServiceServer).TakeOver(ctx, req.(*TakeOverRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _AdminService_CheckTakeOver_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(TakeOverRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServiceServer).CheckTakeOver(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: AdminService_CheckTakeOver_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServiceServer).CheckTakeOver(ctx, req.(*TakeOverRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -1561,6 +1597,10 @@ var AdminService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "TakeOver",
 			Handler:    _AdminService_TakeOver_Handler,
+		},
+		{
+			MethodName: "CheckTakeOver",
+			Handler:    _AdminService_CheckTakeOver_Handler,
 		},
 		{
 			MethodName: "ConfirmTakeOver",

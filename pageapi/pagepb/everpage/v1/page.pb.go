@@ -2082,6 +2082,8 @@ type ResolveTargetRequest struct {
 	AwaitReplay bool `protobuf:"varint,3,opt,name=await_replay,json=awaitReplay,proto3" json:"await_replay,omitempty"`
 	// With catch_up_ms: fail if the primary does not respond, and neither does a node that may have later commits.
 	RequireLatest bool `protobuf:"varint,4,opt,name=require_latest,json=requireLatest,proto3" json:"require_latest,omitempty"`
+	// With catch_up_ms: the primary is being replaced, so wait only briefly for a connection to it. require_latest implies this.
+	PresumeLost   bool `protobuf:"varint,5,opt,name=presume_lost,json=presumeLost,proto3" json:"presume_lost,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2140,6 +2142,13 @@ func (x *ResolveTargetRequest) GetAwaitReplay() bool {
 func (x *ResolveTargetRequest) GetRequireLatest() bool {
 	if x != nil {
 		return x.RequireLatest
+	}
+	return false
+}
+
+func (x *ResolveTargetRequest) GetPresumeLost() bool {
+	if x != nil {
+		return x.PresumeLost
 	}
 	return false
 }
@@ -3232,12 +3241,13 @@ const file_everpage_v1_page_proto_rawDesc = "" +
 	"ConfigFile\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\fR\x04path\x12\x12\n" +
 	"\x04mode\x18\x02 \x01(\rR\x04mode\x12\x18\n" +
-	"\acontent\x18\x03 \x01(\fR\acontent\"\xad\x01\n" +
+	"\acontent\x18\x03 \x01(\fR\acontent\"\xd0\x01\n" +
 	"\x14ResolveTargetRequest\x12+\n" +
 	"\x06target\x18\x01 \x01(\v2\x13.everpage.v1.TargetR\x06target\x12\x1e\n" +
 	"\vcatch_up_ms\x18\x02 \x01(\rR\tcatchUpMs\x12!\n" +
 	"\fawait_replay\x18\x03 \x01(\bR\vawaitReplay\x12%\n" +
-	"\x0erequire_latest\x18\x04 \x01(\bR\rrequireLatest\"\x11\n" +
+	"\x0erequire_latest\x18\x04 \x01(\bR\rrequireLatest\x12!\n" +
+	"\fpresume_lost\x18\x05 \x01(\bR\vpresumeLost\"\x11\n" +
 	"\x0fAmbiguousTarget\"y\n" +
 	"\tReplaying\x12\x16\n" +
 	"\x06branch\x18\x01 \x01(\rR\x06branch\x12!\n" +
