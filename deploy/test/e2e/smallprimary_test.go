@@ -122,9 +122,16 @@ type smallSuccession struct{ *succession }
 
 func newSmallSuccession(t *testing.T, binary string) smallSuccession {
 	t.Helper()
+	return newSmallSuccessionOf(t, binary, 0)
+}
+
+// newSmallSuccessionOf takes a major version, or 0 for the default.
+func newSmallSuccessionOf(t *testing.T, binary string, major int) smallSuccession {
+	t.Helper()
 	args := []string{"--store", "file://" + t.TempDir(), "--shards", "2"}
 	n := nodetest.New(t, nodetest.Config{Binary: binary, Data: filepath.Join(t.TempDir(), "node"), Args: args})
 	config := smallPrimaryConfig(t, map[string]string{"autovacuum": "off", "wal_level": "logical", "synchronous_standby_names": "node1"})
+	config.Major = major
 	s := smallSuccession{newSuccessionOf(t, config, n)}
 	n.Must(t, "backup", "now")
 	s.move("first")

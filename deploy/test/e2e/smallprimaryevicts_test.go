@@ -20,7 +20,10 @@ func TestSmallPrimaryEvictsAndMoves(t *testing.T) {
 	want(t, s.primary.URI("postgres"), countRight, all)
 	s.wantHealthyMount(s.primary)
 
-	s.move("second")
+	s.primary.MustSQL(t, "postgres", createLogicalSlot("changes"), "insert into log values (1)", "alter system set work_mem = '7MB'")
+	wantText(t, s.move("second"), "configuration, statistics, 1 replication slot")
+	want(t, s.primary.URI("postgres"), "select data from pg_logical_slot_get_changes('changes', null, null) where data like 'table public%'", decodedInsert+"1")
+	want(t, s.primary.URI("postgres"), "show work_mem", "7MB")
 	want(t, s.primary.URI("postgres"), countRight, all)
 	awaitLease(t, s.node, s.dir("first"), "the predecessor's pages are released", isReleased)
 }

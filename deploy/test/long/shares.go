@@ -252,6 +252,11 @@ var shares = []share{
 		slice: []string{"-take-overs=8"},
 	},
 	{
+		name: "moves", suite: "mounts", minutes: 3,
+		tests: []string{"TestConsumersContinueThroughMoves/$major", "TestManyMovesLeaveNothing"},
+		slice: []string{"-moves=30"},
+	},
+	{
 		name: "mount-storm", suite: "mounts", minutes: 3,
 		tests: []string{"TestMountsKeepCommits"},
 		slice: []string{"-storm-rounds=8"},

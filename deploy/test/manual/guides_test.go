@@ -89,9 +89,6 @@ var situations = map[string][]command{
 		{prompt: "node1#", text: "systemctl restart everpage"},
 		{prompt: "node1#", text: "everpage node list", output: []string{"node1 ... streaming ..."}},
 	},
-	"docs/small-primary.md#begin": { // instead of waiting a minute: a restore has the configuration captured
-		{prompt: "node1#", text: "everpage restore /srv/copy"},
-	},
 	"docs/small-primary.md#move": { // db2 is prepared as db was
 		{prompt: "node1#", text: "scp primary.pem db2:/etc/everpage/client.pem"},
 		{prompt: "node1#", text: "scp take-over.pem db2:take-over.pem"},
