@@ -17,7 +17,7 @@ type asOf struct {
 	windows windows.Set
 	sizes   [8]forkSize
 	gaps    gaps
-	chosen  chosenAncestors
+	skips   skips
 }
 
 // forkSize is the size of a fork at a readable LSN, which never changes.
@@ -31,7 +31,7 @@ type forkSize struct {
 // readAsOf prepares the reader for reading pages at a readable LSN, until its release.
 func (r *reader) readAsOf(at pg.LSN) {
 	r.asOf.on = true
-	r.asOf.chosen.among = 0
+	r.asOf.skips.runs = r.asOf.skips.runs[:0]
 	r.asOf.windows.Place(at, cmp.Or(r.s.opt.testWindow, windows.Width))
 }
 

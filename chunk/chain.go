@@ -93,10 +93,7 @@ func (w *versionWalk) start(copied bool) (err error) {
 		return r.absent(w.b, w.key, w.fork, w.block, w.size, w.at)
 	}
 	w.shrink = w.size.lastShrink()
-	inOwnTables := true
-	if w.view.distrust == 0 {
-		inOwnTables, w.up = r.relevantLineages(w.line, w.up, w.key)
-	}
+	inOwnTables := w.inOwnTables()
 	w.prefix = r.s.pagePrefix(w.line, w.key)
 	r.seek(&w.prefix, w.pos)
 	if !inOwnTables {
@@ -136,8 +133,12 @@ func (w *versionWalk) next() (v version, ok bool, err error) {
 				continue
 			}
 		}
-		switch exhausted := !ok || atLimit; {
-		case atLimit && w.limit > w.floor.lsn:
+		exhausted, continuesRemotely := !ok || atLimit, atLimit && w.limit > w.floor.lsn
+		if exhausted && !continuesRemotely {
+			w.skipAncestors()
+		}
+		switch {
+		case continuesRemotely:
 			err = w.fetchRest()
 		case exhausted && len(w.up) > 0 && w.up[0].at > w.floor.lsn:
 			err = w.enterParent()

@@ -1,6 +1,7 @@
 package chunk
 
 import (
+	"bytes"
 	"maps"
 	"math/rand/v2"
 	"testing"
@@ -19,8 +20,8 @@ func TestPagesOfALongAncestry(t *testing.T) {
 		for range 4 {
 			lsn := start + pg.LSN(len(history))
 			key := pageK
-			key.Rel += rng.Uint32N(25)
-			key.Block = rng.Uint32N(3)
+			key.Rel += rng.Uint32N(5)
+			key.Block = rng.Uint32N(40)
 			h.write(lineage, key, lsn)
 			versions := maps.Clone(history[len(history)-1])
 			versions[key] = lsn
@@ -38,9 +39,26 @@ func TestPagesOfALongAncestry(t *testing.T) {
 				}
 			}
 		}
+		h.scans(lineage, start+pg.LSN(len(history)-1), history[len(history)-1])
 		history = history[:len(history)-1]
 		if err := h.s.Fork(lineage, lineage+1, start+pg.LSN(len(history)-1)); err != nil {
 			t.Fatal(err)
 		}
+	}
+}
+
+// scans reads the relation of pageK in one pass, and compares it with the versions of its pages.
+func (h *handmade) scans(lineage uint32, at pg.LSN, versions map[pg.PageKey]pg.LSN) {
+	var want []byte
+	for key, version := range versions {
+		if key.RelFork == pageK.RelFork {
+			end := int(key.Block+1) * pg.BlockSize
+			want = append(want, make([]byte, max(0, end-len(want)))...)
+			copy(want[end-pg.BlockSize:], image(version))
+		}
+	}
+	got := make([]byte, len(want))
+	if err := h.s.Pages(h.t.Context(), lineage, pageK.RelFork, 0, at, got); len(want) > 0 && (err != nil || !bytes.Equal(got, want)) {
+		h.t.Fatalf("the scan of lineage %d at %s is wrong; error %v", lineage, at, err)
 	}
 }

@@ -7,7 +7,6 @@ import (
 	"strings"
 	"testing"
 
-	"everpage/pageapi/datadir"
 )
 
 func TestOwnWALKeepSizeFitsEveryLimit(t *testing.T) {

@@ -84,6 +84,7 @@ func (r movesRun) scanCost(ctx context.Context) (float64, error) {
 	if err := r.rest(ctx); err != nil {
 		return 0, err
 	}
+	defer r.node.profile(ctx, "scan")()
 	began, err := usageOf(r.node.Pid())
 	if err != nil {
 		return 0, err
