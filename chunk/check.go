@@ -214,22 +214,7 @@ func (c *checker) drain(from pg.LSN) {
 func (c *checker) value(p format.Prefix, lsn pg.LSN, v []byte) {
 	switch p.Class() {
 	case format.ClassPage:
-		kind := VersionKind(v[0])
-		if kind < KindImage || kind > KindMissing {
-			c.violation(lsn, "has unknown kind %d", kind)
-			return
-		}
-		if kind == KindImage {
-			if err := format.GetImage(make(pg.Page, pg.BlockSize), format.Body(v)); err != nil {
-				c.violation(lsn, "%v", err)
-			}
-		}
-		if key := p.PageKey(); key.Block == pg.InvalidBlock || key.Spc == 0 && (key.Rel != 0 || key.Fork != 0) {
-			c.violation(lsn, "is not a valid page")
-		} else if want := c.r.s.shard(key); uint16(want) != p.Shard() {
-			c.violation(lsn, "is in shard %d, but belongs to shard %d", p.Shard(), want)
-		}
-		c.versions = append(c.versions, pageVersion{lsn, kind, isPruned(v)})
+		c.pageValue(p, lsn, v)
 	case format.ClassSize:
 		e, err := getSize(lsn, v)
 		if err != nil {
@@ -245,52 +230,15 @@ func (c *checker) value(p format.Prefix, lsn pg.LSN, v []byte) {
 			c.violation(lsn, "has unknown kind %d", v[0])
 		}
 	case format.ClassCommit:
-		e, err := getCommit(lsn, v)
-		if err != nil {
-			c.violation(lsn, "%v", err)
-			return
-		}
-		if c.commits {
-			c.checkCommit(e)
-		}
-		if e.XID != 0 && lsn/xidSpan > c.horizon[p.Branch()]/xidSpan && lsn <= c.readable[p.Branch()] {
-			x := format.XIDPrefix(p.Branch(), e.XID)
-			if d, ok, err := c.r.newest(&x, lsn); err != nil || !ok || d.lsn/xidSpan != lsn/xidSpan {
-				c.violation(lsn, "transaction %d cannot be found by its ID: %v", e.XID, err)
-			}
-		}
-		c.commit, c.commits = e, true
+		c.commitValue(p, lsn, v)
 	case format.ClassXID:
-		e, err := getCommit(lsn, v)
-		if err != nil {
-			c.violation(lsn, "%v", err)
-			return
-		}
-		i, ok, err := c.r.commitAt(p.Branch(), lsn)
-		if err == nil && (!ok || i.End != lsn) && lsn <= c.horizon[p.Branch()] {
-			return // the two indexes are collected separately, each when that is worthwhile
-		}
-		if err != nil || !ok || i.End != lsn || i.XID/format.XIDsTogether != p.Num(0) || i != e {
-			c.violation(lsn, "differs from the commit index: %v", err)
-		}
+		c.xidValue(p, lsn, v)
 	case format.ClassRestore:
 		if b := format.Body(v); len(b) < restoreBody || restorePrefix(p.Branch(), string(b[restoreBody:])) != p {
 			c.violation(lsn, "%v", format.ErrShape)
 		}
 	case format.ClassDamage:
-		if lsn > c.readable[p.Branch()] {
-			return // an uncommitted record may be stored in part, and will be replayed
-		}
-		if have := c.coverage(p.Branch(), p.PageKey()); !have.Owned || lsn <= max(have.From, c.horizon[p.Branch()]) {
-			return
-		}
-		what := c.r.s.pagePrefix(p.Branch(), p.PageKey())
-		if p.PageKey().Block == pg.InvalidBlock {
-			what = format.SizePrefix(p.Branch(), p.PageKey().RelFork)
-		}
-		if d, ok, err := c.r.newest(&what, lsn); err != nil || !ok || d.lsn != lsn {
-			c.violation(lsn, "%s has no version there: %v", what, err)
-		}
+		c.damageValue(p, lsn)
 	case format.ClassCopy:
 		if len(format.Body(v)) != copyBody {
 			c.violation(lsn, "%v", format.ErrShape)
@@ -306,6 +254,74 @@ func (c *checker) value(p format.Prefix, lsn pg.LSN, v []byte) {
 			return
 		}
 		c.progress[p.Branch()] = true
+	}
+}
+
+func (c *checker) pageValue(p format.Prefix, lsn pg.LSN, v []byte) {
+	kind := VersionKind(v[0])
+	if kind < KindImage || kind > KindMissing {
+		c.violation(lsn, "has unknown kind %d", kind)
+		return
+	}
+	if kind == KindImage {
+		if err := format.GetImage(make(pg.Page, pg.BlockSize), format.Body(v)); err != nil {
+			c.violation(lsn, "%v", err)
+		}
+	}
+	if key := p.PageKey(); key.Block == pg.InvalidBlock || (key.Spc == 0 && (key.Rel != 0 || key.Fork != 0)) {
+		c.violation(lsn, "is not a valid page")
+	} else if want := c.r.s.shard(key); uint16(want) != p.Shard() {
+		c.violation(lsn, "is in shard %d, but belongs to shard %d", p.Shard(), want)
+	}
+	c.versions = append(c.versions, pageVersion{lsn, kind, isPruned(v)})
+}
+
+func (c *checker) commitValue(p format.Prefix, lsn pg.LSN, v []byte) {
+	e, err := getCommit(lsn, v)
+	if err != nil {
+		c.violation(lsn, "%v", err)
+		return
+	}
+	if c.commits {
+		c.checkCommit(e)
+	}
+	if e.XID != 0 && lsn/xidSpan > c.horizon[p.Branch()]/xidSpan && lsn <= c.readable[p.Branch()] {
+		x := format.XIDPrefix(p.Branch(), e.XID)
+		if d, ok, err := c.r.newest(&x, lsn); err != nil || !ok || d.lsn/xidSpan != lsn/xidSpan {
+			c.violation(lsn, "transaction %d cannot be found by its ID: %v", e.XID, err)
+		}
+	}
+	c.commit, c.commits = e, true
+}
+
+func (c *checker) xidValue(p format.Prefix, lsn pg.LSN, v []byte) {
+	e, err := getCommit(lsn, v)
+	if err != nil {
+		c.violation(lsn, "%v", err)
+		return
+	}
+	i, ok, err := c.r.commitAt(p.Branch(), lsn)
+	if err == nil && (!ok || i.End != lsn) && lsn <= c.horizon[p.Branch()] {
+		return // the two indexes are collected separately, each when that is worthwhile
+	}
+	if err != nil || !ok || i.End != lsn || i.XID/format.XIDsTogether != p.Num(0) || i != e {
+		c.violation(lsn, "differs from the commit index: %v", err)
+	}
+}
+
+func (c *checker) damageValue(p format.Prefix, lsn pg.LSN) {
+	if lsn > c.readable[p.Branch()] {
+		return // an uncommitted record may be stored in part, and will be replayed
+	}
+	if have := c.coverage(p.Branch(), p.PageKey()); !have.Owned || lsn <= max(have.From, c.horizon[p.Branch()]) {
+		return
+	}
+	what := c.r.s.pagePrefix(p.Branch(), p.PageKey())
+	if p.PageKey().Block == pg.InvalidBlock {
+		what = format.SizePrefix(p.Branch(), p.PageKey().RelFork)
+	}
+	if d, ok, err := c.r.newest(&what, lsn); err != nil || !ok || d.lsn != lsn {
+		c.violation(lsn, "%s has no version there: %v", what, err)
 	}
 }
 
@@ -455,7 +471,7 @@ func (c *checker) endPage() {
 		}
 		has := e.exists && block < e.blocks
 		if v.kind == KindMissing {
-			if before, err := c.r.sizeAt(c.p.Branch(), fork, v.lsn-1); err != nil || has && before.exists && block < before.blocks {
+			if before, err := c.r.sizeAt(c.p.Branch(), fork, v.lsn-1); err != nil || (has && before.exists && block < before.blocks) {
 				c.violation(v.lsn, "is marked as missing, but is within its fork of %d blocks: %v", e.blocks, err)
 			}
 			continue
@@ -467,24 +483,30 @@ func (c *checker) endPage() {
 		if v.kind != KindDelta || v.lsn <= have.From {
 			continue
 		}
-		// There must be a base: an older version above the floor, or one in the database that was copied.
-		floor, cut, err := c.r.floor(c.p.Branch(), fork, e, block)
-		if err != nil {
-			c.violation(v.lsn, "could not read its fork's truncations: %v", err)
-			continue
-		}
-		if !have.Complete && floor.lsn <= have.From {
-			continue // the base has not been imported yet
-		}
-		if f, ok := c.r.ancestry[c.p.Branch()]; ok && floor.lsn <= f.at {
-			continue // the base may be in the parent
-		}
-		if i+1 < len(c.versions) && c.versions[i+1].lsn > floor.lsn || cut && floor.op == sizeCopy && block < floor.left {
-			continue
-		}
-		if !c.truncatedLater(fork, block, v.lsn) {
-			c.violation(v.lsn, "is a delta without a base image")
-		}
+		c.checkBase(i, e, have)
+	}
+}
+
+// checkBase requires a base for one of the page's deltas: an older version above the floor, or one in the database that was
+// copied. size is the fork's at that delta.
+func (c *checker) checkBase(i int, size sizeEntry, have Coverage) {
+	fork, block := forkOf(c.p.PageKey())
+	lsn := c.versions[i].lsn
+	floor, cut, err := c.r.floor(c.p.Branch(), fork, size, block)
+	if err != nil {
+		c.violation(lsn, "could not read its fork's truncations: %v", err)
+		return
+	}
+	if !have.Complete && floor.lsn <= have.From {
+		return // the base has not been imported yet
+	}
+	if f, ok := c.r.ancestry[c.p.Branch()]; ok && floor.lsn <= f.at {
+		return // the base may be in the parent
+	}
+	hasOlder := i+1 < len(c.versions) && c.versions[i+1].lsn > floor.lsn
+	isCopied := cut && floor.op == sizeCopy && block < floor.left
+	if !hasOlder && !isCopied && !c.truncatedLater(fork, block, lsn) {
+		c.violation(lsn, "is a delta without a base image")
 	}
 }
 

@@ -239,7 +239,8 @@ func (r *reader) page(view view, b *branchState, key pg.PageKey, at pg.LSN, dst 
 				own = lsn + 1 // unchanged since the copy
 			}
 		}
-		if r.version = own; done {
+		r.version = own
+		if done {
 			err := r.apply(b, dst)
 			if err != nil && !errors.Is(err, ErrNoRedoer) {
 				r.s.addRedoFailure(b.num, asked)

@@ -16,8 +16,9 @@ var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
 const firstUnloggedLSN = 1000 // FirstNormalUnloggedLSN
 
-// control adds pg_control, the WAL up to the shutdown checkpoint that it points at, and the new timeline's history. Every page's LSN is below the server's new WAL:
-// that goes on where the last record before the LSN ends, or, where the WAL before is not known, in the first segment that starts beyond the LSN.
+// control adds pg_control, the WAL up to the shutdown checkpoint that it points at, and the new timeline's history. Every
+// page's LSN is below the server's new WAL. That begins where the last record before the LSN ends or, if the earlier WAL is not
+// known, in the first segment that starts beyond the LSN.
 func (b *builder) control(context.Context) error {
 	if b.o.Standby != nil {
 		return b.standby()
