@@ -143,11 +143,14 @@ func (r *restore) checkPlace(ctx context.Context, v *dryRun, src *pageapi.Snapsh
 	beside := fmt.Sprintf("%s.dry-run-%d", v.Dir, os.Getpid())
 	err := supervised(r.home, func(s *clone.Client) error {
 		emptied, err := s.FindEmptied(v.Dir)
+		if err != nil && r.takeOver && holdsSystemOf(ctx, v.Dir, src) { // the usual advice would give up what may be the primary
+			return fmt.Errorf("%s is a mounted server's directory, which a clean move needs until its successor runs: specify another directory", v.Dir)
+		}
 		if emptied != nil || err != nil {
 			return err
 		}
 		dir := v.Dir
-		if r.inPlace && src != nil && holdsSystemOf(ctx, v.Dir, src) {
+		if r.inPlace && holdsSystemOf(ctx, v.Dir, src) {
 			v.Notes = append(v.Notes, v.Dir+" has the files of the old server; move it away once that is stopped")
 			dir = beside
 		}
@@ -162,10 +165,10 @@ func (r *restore) checkPlace(ctx context.Context, v *dryRun, src *pageapi.Snapsh
 	return v.Dir
 }
 
-// holdsSystemOf reports whether a path is a data directory of a snapshot's database system.
+// holdsSystemOf reports whether a path is a data directory of a snapshot's database system. src may be nil.
 func holdsSystemOf(ctx context.Context, dir string, src *pageapi.Snapshot) bool {
 	content, err := os.ReadFile(filepath.Join(dir, datadir.ControlPath))
-	if err != nil {
+	if err != nil || src == nil {
 		return false
 	}
 	control, controlErr := pg.ReadControl(content)

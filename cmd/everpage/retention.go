@@ -83,7 +83,14 @@ one that has found pages that differ from the nodes'.`,
 			case replaced && !force:
 				return usageError{errors.New("--replaced requires --force, because these directories may have changes that their successors lack")}
 			case replaced:
-				return g.withClient(cmd.Context(), endReplacedLeases)
+				return g.withClient(cmd.Context(), func(ctx context.Context, c *pageapi.Client) error {
+					ended, err := endReplacedLeases(ctx, c)
+					if err != nil {
+						return err
+					}
+					return g.printf(cmd.OutOrStdout(), map[string][]uint64{"ended": ended},
+						"ended %s; a directory that is still mounted gets a new one until it is given up with --unmount --force\n", count(len(ended), "lease"))
+				})
 			}
 			id, err := strconv.ParseUint(args[0], 10, 64)
 			if err != nil || id == 0 {
@@ -131,22 +138,24 @@ func releaseByForce(ctx context.Context, c *pageapi.Client, req *pb.ReleaseMount
 	return pageapi.CallError(address, err)
 }
 
-func endReplacedLeases(ctx context.Context, c *pageapi.Client) error {
+func endReplacedLeases(ctx context.Context, c *pageapi.Client) ([]uint64, error) {
 	admin, address, err := c.Admin(ctx)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	status, err := admin.Status(ctx, &pb.StatusRequest{})
 	if err != nil {
-		return pageapi.CallError(address, err)
+		return nil, pageapi.CallError(address, err)
 	}
+	ended := []uint64{}
 	for _, l := range status.Leases {
 		if !doctor.IsReplacedMount(l.Mount) {
 			continue
 		}
 		if err := releaseByForce(ctx, c, &pb.ReleaseMountRequest{Lease: l.Lease}); err != nil {
-			return fmt.Errorf("lease %d: %w", l.Lease, err)
+			return nil, fmt.Errorf("lease %d: %w", l.Lease, err)
 		}
+		ended = append(ended, l.Lease)
 	}
-	return nil
+	return ended, nil
 }

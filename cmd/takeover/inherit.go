@@ -184,7 +184,7 @@ func (l *Legacy) add(p string, content []byte) {
 
 // pathsOf lists the files of a part.
 func pathsOf(files *shutdownfiles.Files, part shutdownfiles.Part) []string {
-	isOther := func(p string) bool { return shutdownfiles.PartOf(p) != part }
+	isOther := func(p string) bool { return files.PartOf(p) != part }
 	return slices.DeleteFunc(slices.Sorted(maps.Keys(files.Content)), isOther)
 }
 

@@ -46,7 +46,8 @@ func (b *builder) config(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		if k.Kind != pg.FileConfig {
+		isIncluded := k.Kind == pg.FileUnknown && b.o.Inheritance.hasConfiguration()
+		if k.Kind != pg.FileConfig && !isIncluded {
 			return fmt.Errorf("%s is not a configuration file, but a %v file: the stored metadata is inconsistent", f.Path, k.Kind)
 		}
 		if slices.ContainsFunc(b.c.Files[:i], func(other ConfigFile) bool { return other.Path == f.Path }) {

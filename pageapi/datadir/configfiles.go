@@ -23,6 +23,9 @@ type confReader struct {
 	settings map[string]string // the value of each setting that the rewritten files give
 	read     map[string]bool   // files that were rewritten
 	open     []string          // the files that are being read, the innermost last
+	// lacksInclude says that a file was not included, although the source may have had it.
+	lacksInclude bool
+
 	notes    []string
 	required []string // see Tree.Required
 }
@@ -153,6 +156,7 @@ func (r *confReader) lines(file, text string) string {
 				r.notes = append(r.notes, fmt.Sprintf("%s: %s is commented out: it controls the source's own recovery", file, name))
 			}
 		} else if why := r.unfit(file, name, value); why != "" {
+			r.lacksInclude = r.lacksInclude || include
 			out.WriteString("# left out of this copy: ")
 			r.notes = append(r.notes, fmt.Sprintf("%s: %s = '%s' is commented out: %s", file, name, value, why))
 		} else if !include {

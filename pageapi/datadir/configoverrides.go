@@ -131,7 +131,7 @@ func (b *builder) pins(r *confReader, k *pg.ControlFile) (out []override) {
 	onOff("wal_log_hints", k.WALLogHints)
 	onOff("track_commit_timestamp", k.TrackCommitTimestamp)
 	limit := func(name string, needed int32, standard int64) {
-		if n := number(r.settings, name, standard); n < int64(needed) || n > int64(needed) && b.o.Standby == nil {
+		if n := number(r.settings, name, standard); n < int64(needed) || (n > int64(needed) && b.o.Standby == nil) {
 			out = append(out, override{name, fmt.Sprint(needed), ranWith})
 		}
 	}
@@ -272,7 +272,7 @@ func (r *confReader) noteReportedSection() {
 	_, section, _ := bytes.Cut(r.files[autoConf].Content, []byte(pg.ReportedSection))
 	var names []string
 	for line := range strings.Lines(string(section)) {
-		if name, _, ok := pg.ParseSetting(line); ok {
+		if name, _, ok := pg.ParseSetting(line); ok && name != walKeepMarker && !slices.Contains(names, name) {
 			names = append(names, name)
 		}
 	}

@@ -7,6 +7,7 @@ import (
 	"io"
 	"path"
 	"slices"
+	"strings"
 
 	"everpage/wal/pg"
 )
@@ -14,7 +15,8 @@ import (
 // Inheritance is what the successor of a cleanly stopped primary gets from that server's own directory. It is valid only
 // for a tree that is planned right after the shutdown checkpoint.
 type Inheritance struct {
-	// Configuration has the directory's *.conf files, which replace the captured ones. It is nil if they are not known.
+	// Configuration has the directory's *.conf files and those that they refer to, which replace the captured ones.
+	// It is nil if they are not known.
 	Configuration []ConfigFile
 	// External names the configuration files that the server has read from elsewhere. The captured ones stand for them.
 	External []string
@@ -63,7 +65,7 @@ func (in *Inheritance) hasConfiguration() bool { return in != nil && in.Configur
 // of the directory. whole says that no such file was in use. There are two cases:
 //
 //   - postgresql.conf is external, as on Debian. Only postgresql.auto.conf is inherited.
-//   - Otherwise all *.conf files are, but those that are external themselves.
+//   - Otherwise all files are, but those that are external themselves.
 //
 // The report keeps only the settings that no inherited file can have given.
 func (in *Inheritance) configure(captured []ConfigFile) (files []ConfigFile, whole bool) {
@@ -76,16 +78,13 @@ func (in *Inheritance) configure(captured []ConfigFile) (files []ConfigFile, who
 		if !hasMain {
 			return p == autoConf
 		}
-		return path.Ext(p) == ".conf" && !slices.Contains(external, p)
+		return (path.Ext(p) == ".conf" || located.files[p] != nil) && !slices.Contains(external, p)
 	}
-	whole = len(external) == 0
+	whole = len(external) == 0 && !located.lacksInclude
 	report.PendingRestart = nil
 	report.CustomUnknown = report.CustomUnknown && !hasMain
 	report.Unloaded = slices.DeleteFunc(report.Unloaded, isInherited)
 	report.Settings = slices.DeleteFunc(report.Settings, func(s pg.ReportedSetting) bool {
-		if s.Origin == "" { // the role may not see it
-			return hasMain
-		}
 		p, inside := located.belowData(s.Origin)
 		whole = whole && (inside || !path.IsAbs(s.Origin))
 		return inside && isInherited(p)
@@ -98,11 +97,34 @@ func (in *Inheritance) configure(captured []ConfigFile) (files []ConfigFile, who
 		}
 	}
 	for _, f := range in.Configuration {
+		if f.Path == autoConf && (!hasMain || located.lacksInclude) {
+			f.Content = append(endLine(f.Content), reportedElsewhere(captured, f.Content, located.source)...)
+		}
 		if isInherited(f.Path) {
 			files = append(files, f)
 		}
 	}
 	return files, whole
+}
+
+// reportedElsewhere returns the part of a captured pg.ReportedSection that may come from files outside of the directory. It
+// omits what the inherited postgresql.auto.conf or other known files set.
+func reportedElsewhere(captured []ConfigFile, auto []byte, known map[string]string) (lines string) {
+	inAuto := Settings([]ConfigFile{{Path: autoConf, Content: auto}})
+	for _, f := range captured {
+		if f.Path != autoConf {
+			continue
+		}
+		_, section, _ := strings.Cut(string(f.Content), pg.ReportedSection)
+		for line := range strings.Lines(section) {
+			name, _, ok := pg.ParseSetting(line)
+			_, isKnown := known[name]
+			if _, isAuto := inAuto[name]; ok && !isKnown && !isAuto {
+				lines += line
+			}
+		}
+	}
+	return lines
 }
 
 // externalFiles adds to External what the report and the settings show. r has the inherited files, and is not loaded yet.

@@ -42,3 +42,17 @@ func TestInheritedConfiguration(t *testing.T) {
 		}
 	}
 }
+
+// The role may not read the files, so the capture has all settings in postgresql.auto.conf.
+func TestSettingsOfAnOutsideIncludeAreKept(t *testing.T) {
+	captured := []ConfigFile{{Path: autoConf, Content: []byte(pg.ReportedSection + "lock_timeout = 44s\nwork_mem = 1MB\n")}}
+	for line, want := range map[string]string{"include 'extra.settings'\n": "", "include '/etc/extra.conf'\n": "44s"} {
+		in := Inheritance{Configuration: []ConfigFile{
+			{Path: mainConf, Content: []byte("work_mem = 2MB\n" + line)}, {Path: autoConf}, {Path: "extra.settings"},
+		}}
+		files, whole := in.configure(captured)
+		if got := Settings(files); got["lock_timeout"] != want || got["work_mem"] != "2MB" || whole != (want == "") {
+			t.Errorf("%q: got %v; whole: %v", line, got, whole)
+		}
+	}
+}

@@ -3,6 +3,7 @@ package shutdownfiles
 import (
 	"errors"
 	"io/fs"
+	"path"
 	"slices"
 	"strings"
 
@@ -44,8 +45,55 @@ func List(dir fs.FS, shutdown pg.LSN) (l Listing, err error) {
 	if err != nil {
 		return l, err
 	}
-	err = fs.WalkDir(dir, ".", l.visit)
+	if err := fs.WalkDir(dir, ".", l.visit); err != nil {
+		return l, err
+	}
+	err = l.addIncluded(dir)
 	return l, err
+}
+
+// addIncluded adds the files that the configuration refers to, and those that these refer to.
+func (l *Listing) addIncluded(dir fs.FS) error {
+	for i := 0; i < len(l.files); i++ {
+		f := l.files[i]
+		if l.manifest.PartOf(f.path) != Configuration || f.size > maxPart {
+			continue
+		}
+		content, err := fs.ReadFile(dir, f.path)
+		if err != nil {
+			return err
+		}
+		for _, p := range references(f.path, string(content)) {
+			info, err := fs.Lstat(dir, p)
+			if err == nil && info.Mode().IsRegular() && mayBeIncluded(p) && !slices.Contains(l.manifest.Included, p) {
+				l.manifest.Included = append(l.manifest.Included, p)
+				l.files = append(l.files, listedFile{p, info.Size(), info.ModTime().UnixNano()})
+			}
+		}
+	}
+	return nil
+}
+
+// references returns the relative paths that a file may refer to, whether it has settings or access rules.
+func references(file, content string) (paths []string) {
+	add := func(name string) {
+		if !path.IsAbs(name) {
+			paths = append(paths, path.Join(path.Dir(file), name))
+		}
+	}
+	for line := range strings.Lines(content) {
+		if name, value, _ := pg.ParseSetting(line); slices.Contains([]string{"include", "include_if_exists", "hba_file", "ident_file"}, name) {
+			add(strings.Trim(value, `"`))
+		}
+	}
+	for _, record := range pg.SplitHBA(content) {
+		for _, token := range slices.Concat(record.Fields...) {
+			if name, ok := strings.CutPrefix(token.Text, "@"); ok {
+				add(name)
+			}
+		}
+	}
+	return paths
 }
 
 func slotNames(dir fs.FS) (names []string, _ error) {

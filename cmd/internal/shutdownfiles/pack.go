@@ -58,7 +58,7 @@ func readPart(dir fs.FS, l Listing, part Part) (map[string][]byte, error) {
 	contents := map[string][]byte{}
 	var size int64
 	for _, f := range l.files {
-		if PartOf(f.path) != part {
+		if l.manifest.PartOf(f.path) != part {
 			continue
 		}
 		size += f.size
@@ -117,7 +117,7 @@ func Unpack(packed []byte) (*Files, error) {
 	files := &Files{Content: map[string][]byte{}}
 	room := uint64(len(parts)+1) * maxPart
 	for _, f := range archive.File {
-		if f.Name != manifestName && PartOf(f.Name) == "" {
+		if f.Name != manifestName && PartOf(f.Name) == "" && !mayBeIncluded(f.Name) {
 			continue
 		}
 		if f.UncompressedSize64 > room {
@@ -132,7 +132,7 @@ func Unpack(packed []byte) (*Files, error) {
 	if err := json.Unmarshal(files.Content[manifestName], &files.Manifest); err != nil {
 		return nil, errInvalidPack
 	}
-	delete(files.Content, manifestName)
+	maps.DeleteFunc(files.Content, func(p string, _ []byte) bool { return p == manifestName || files.PartOf(p) == "" })
 	if slices.ContainsFunc(files.Slots, func(name string) bool { return !isSlotName(name) }) {
 		return nil, errInvalidPack
 	}

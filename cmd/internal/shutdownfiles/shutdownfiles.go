@@ -36,6 +36,8 @@ type Manifest struct {
 	Slots    []string
 	// External names the configuration files that the server reads from elsewhere, by a link or its command line.
 	External []string
+	// Included names the files that the configuration refers to, and that PartOf does not know.
+	Included []string
 	Omitted  map[Part]string // with the reason
 }
 
@@ -73,6 +75,21 @@ func PartOf(p string) Part {
 		return Configuration
 	}
 	return ""
+}
+
+// PartOf is like the function, but knows the included files.
+func (m Manifest) PartOf(p string) Part {
+	if mayBeIncluded(p) && slices.Contains(m.Included, p) {
+		return Configuration
+	}
+	return PartOf(p)
+}
+
+// mayBeIncluded reports whether a path is in a data directory, and means nothing to PostgreSQL or a mount.
+func mayBeIncluded(p string) bool {
+	file, err := pg.Classify(p)
+	top, _, _ := strings.Cut(p, "/")
+	return err == nil && file == pg.File{} && PartOf(p) == "" && !slices.Contains(unvisited, top)
 }
 
 func isSlotName(name string) bool {

@@ -110,3 +110,23 @@ func TestUnpackTrustsNoName(t *testing.T) {
 		t.Error("a path is accepted as the name of a slot")
 	}
 }
+
+func TestReferencedFilesAreCarried(t *testing.T) {
+	dir := dataDirectory()
+	for p, content := range map[string]string{
+		"pg_hba.conf":           "host all @blocked.txt,@server.key,@base/5/1259 all reject\n",
+		"blocked.txt":           "alice @lists/more\n",
+		"lists/more":            "bob\n",
+		"conf.d/a.conf":         "include 'extra.settings'\ninclude_if_exists '/etc/other'\n# include 'unused'\n",
+		"conf.d/extra.settings": "work_mem = 1MB\n",
+		"conf.d/unused":         "",
+	} {
+		dir[p] = &fstest.MapFile{Data: []byte(content)}
+	}
+	files := roundTrip(t, dir, 100)
+	want := slices.Concat(carried, []string{"blocked.txt", "conf.d/extra.settings", "lists/more"})
+	slices.Sort(want)
+	if got := slices.Sorted(maps.Keys(files.Content)); !slices.Equal(got, want) {
+		t.Errorf("got %v", got)
+	}
+}
