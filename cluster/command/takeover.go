@@ -14,11 +14,24 @@ type TakeOvers struct {
 	Timeline pg.TimelineID `json:",omitempty"`
 	Followed []string      `json:",omitempty"` // IDs of the take-overs that are complete
 	Revoked  []string      `json:",omitempty"` // IDs of the take-overs that were given back or replaced
+	// Unattended is the system identifier of the last successor if "everpage primary" has made that, and otherwise 0.
+	Unattended uint64 `json:",omitempty"`
+}
+
+// LastFollowed returns the ID of the last complete take-over, or "".
+func (t TakeOvers) LastFollowed() string {
+	if len(t.Followed) == 0 {
+		return ""
+	}
+	return t.Followed[len(t.Followed)-1]
 }
 
 // Completed returns the take-overs once the successor of the pending one is followed on a timeline.
 func (t TakeOvers) Completed(timeline pg.TimelineID) TakeOvers {
-	return TakeOvers{Epoch: t.Epoch + 1, Timeline: timeline, Followed: append(slices.Clone(t.Followed), t.Pending.ID), Revoked: t.Revoked}
+	return TakeOvers{
+		Epoch: t.Epoch + 1, Timeline: timeline, Followed: append(slices.Clone(t.Followed), t.Pending.ID), Revoked: t.Revoked,
+		Unattended: t.Pending.Unattended,
+	}
 }
 
 // TakeOver names the data directory that is to succeed the primary.
@@ -26,6 +39,8 @@ type TakeOver struct {
 	ID      string // random; the successor's timeline history file repeats it
 	Holder  string // its machine and directory, for display
 	BeganUS int64  // µs since 1970, for display
+
+	Unattended uint64 `json:",omitempty"` // as in TakeOvers
 }
 
 // BeginTakeOver fences the primary, and revokes a take-over that is pending. It raises the cluster to
@@ -35,6 +50,11 @@ type BeginTakeOver struct {
 	FollowEpoch uint64 // of the state in which the take-over was checked
 	// Address is the successor's host and port. It raises the cluster to fsm.SuccessorFormat.
 	Address string `json:",omitempty"`
+
+	// An unattended take-over also acquires the primary lock, and carries out the order with an ID, if there is one.
+	Claim  Claim   `json:",omitzero"`
+	Order  string  `json:",omitempty"`
+	Quorum *Quorum `json:",omitempty"` // of the successor
 }
 
 // MovedServer replaces the attached primary's connection string once a successor with an Address is followed.

@@ -91,6 +91,13 @@ const (
 	kindBeginTakeOver
 	kindRevokeTakeOver
 	kindRecoverTakeOvers
+	kindHoldLock
+	kindReleaseLock
+	kindPutSpare
+	kindChangeQuorum
+	kindSettleQuorum
+	kindSetHandOver
+	kindSetOrder
 )
 
 // known are all commands, once each.
@@ -107,6 +114,7 @@ var known = []Command{
 	&ExpireLineage{}, &ForgetLineage{}, &PutMount{}, &SetMountBackup{}, &AgeMounts{},
 	&StartRefresh{}, &FinishRefresh{}, &FailRefresh{}, &SetStoreMark{}, &RecordCopy{}, &AcceptBranchLoss{},
 	&BeginTakeOver{}, &RevokeTakeOver{}, &RecoverTakeOvers{},
+	&HoldLock{}, &ReleaseLock{}, &PutSpare{}, &ChangeQuorum{}, &SettleQuorum{}, &SetHandOver{}, &SetOrder{},
 }
 
 // types are the known commands by kind.

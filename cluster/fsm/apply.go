@@ -104,6 +104,20 @@ func (s *State) apply(c command.Command) (any, error) {
 	case *command.RecoverTakeOvers:
 		s.TakeOvers = c.TakeOvers
 		return nil, nil
+	case *command.HoldLock:
+		return holdLock(s, c)
+	case *command.ReleaseLock:
+		return nil, releaseLock(s, c)
+	case *command.PutSpare:
+		return nil, putSpare(s, c)
+	case *command.ChangeQuorum:
+		return nil, changeQuorum(s, c)
+	case *command.SettleQuorum:
+		return nil, settleQuorum(s, c)
+	case *command.SetHandOver:
+		return nil, setHandOver(s, c)
+	case *command.SetOrder:
+		return nil, setOrder(s, c)
 	case *command.DropBranches:
 		return nil, s.dropBranches()
 	case *command.SetHole:

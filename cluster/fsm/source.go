@@ -54,6 +54,7 @@ type Source struct {
 	Left         []LeftSlot             `json:",omitempty"`
 	Restored     []Restored             `json:",omitempty"`
 	TakeOvers    command.TakeOvers      `json:",omitzero"`
+	Primary      command.Primary        `json:",omitzero"`
 	Files        []command.FilesVersion `json:",omitempty"`
 	Proofs       []command.Proof        `json:",omitempty"`
 	Roots        RootStamps             `json:",omitempty"`
@@ -205,7 +206,7 @@ func (src *Source) view(whole *State) *State {
 		StoreMark: whole.StoreMark, Copies: whole.Copies,
 
 		Source: src.SourceInfo, Follow: src.Follow, Branches: src.Branches, Named: src.Named, Main: src.Main, NextTimeline: src.NextTimeline, Left: src.Left,
-		Restored: src.Restored, TakeOvers: src.TakeOvers, Files: src.Files, Proofs: src.Proofs, Roots: src.Roots,
+		Restored: src.Restored, TakeOvers: src.TakeOvers, Primary: src.Primary, Files: src.Files, Proofs: src.Proofs, Roots: src.Roots,
 		Retention: src.Retention, RetentionBytes: src.RetentionBytes, Keep: src.Keep, Points: src.Points, Horizons: src.Horizons, Leases: src.Leases,
 		Map: src.Map, MapEpoch: src.MapEpoch, Chunks: src.Chunks, Inventory: src.Inventory, Manifests: src.Manifests, CollectedUS: src.CollectedUS,
 	}
@@ -226,7 +227,7 @@ func (src *Source) view(whole *State) *State {
 func sourceOf(v *State) *Source {
 	return &Source{
 		SourceInfo: v.Source, Follow: v.Follow, Branches: v.Branches, Named: v.Named, Main: v.Main, NextTimeline: v.NextTimeline, Left: v.Left,
-		Restored: v.Restored, TakeOvers: v.TakeOvers, Files: v.Files, Proofs: v.Proofs, Roots: v.Roots,
+		Restored: v.Restored, TakeOvers: v.TakeOvers, Primary: v.Primary, Files: v.Files, Proofs: v.Proofs, Roots: v.Roots,
 		Retention: v.Retention, RetentionBytes: v.RetentionBytes, Keep: v.Keep, Points: v.Points, Horizons: v.Horizons, Leases: v.Leases,
 		Map: v.Map, MapEpoch: v.MapEpoch, Chunks: v.Chunks, Inventory: v.Inventory, Manifests: v.Manifests, CollectedUS: v.CollectedUS,
 	}

@@ -31,7 +31,7 @@ import (
 //     refreshes of branches
 //   - 11: the mark of the object store
 //   - 12: take-overs
-//   - 13: the address of a take-over's successor
+//   - 13: the address of a take-over's successor, and the primary lock
 const Format = SuccessorFormat
 
 // BackupFormat is the cluster format of release 0.6.
@@ -102,6 +102,7 @@ type State struct {
 	Restored []Restored `json:",omitempty"` // the newest ones, oldest first
 
 	TakeOvers command.TakeOvers `json:",omitzero"`
+	Primary   command.Primary   `json:",omitzero"`
 
 	// Files holds the configuration files newer than the base backup, by LSN within each lineage.
 	Files []command.FilesVersion `json:",omitempty"`

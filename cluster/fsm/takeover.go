@@ -58,6 +58,12 @@ func beginTakeOver(s *State, c *command.BeginTakeOver) error {
 	case c.FollowEpoch != s.Follow.Epoch:
 		return refuse("the attached primary, its lineage or another take-over has changed concurrently; try again")
 	}
+	isUnattended := c.Claim.Tenure != ""
+	if isUnattended {
+		if err := checkClaim(s, c); err != nil {
+			return err
+		}
+	}
 	if c.Address != "" {
 		if err := s.CheckSuccessorAddress(); err != nil {
 			return err
@@ -71,6 +77,9 @@ func beginTakeOver(s *State, c *command.BeginTakeOver) error {
 	s.Follow.Importer = ""
 	s.setPending(c.TakeOver)
 	s.Follow.Successor = c.Address
+	if isUnattended {
+		s.beginFailover(c)
+	}
 	s.Format = max(s.Format, TakeOverFormat)
 	return nil
 }
@@ -98,6 +107,9 @@ func revokeTakeOver(s *State, c *command.RevokeTakeOver) error {
 // revoke bars a successor, and ends the lease that keeps its fork. A mount has a lease of its own.
 func (s *State) revoke(id string) {
 	s.TakeOvers.Revoked = append(slices.Clone(s.TakeOvers.Revoked), id)
+	if s.Primary.Lock.Directory == id {
+		s.Primary.Lock = command.Lock{}
+	}
 	for _, r := range s.Restored {
 		if takeOverIn(r.Purpose) == id {
 			s.Leases = slices.DeleteFunc(slices.Clone(s.Leases), func(l Lease) bool { return l.Number == r.Lease })
@@ -113,6 +125,7 @@ func (s *State) setPending(t command.TakeOver) {
 	s.TakeOvers.Pending = t
 	s.TakeOvers.Epoch++
 	s.Follow.Successor = ""
+	s.Primary.Pending = command.Failover{}
 	s.Follow.Epoch++
 }
 
@@ -129,6 +142,7 @@ func (s *State) succeed(c command.Succession, timeline pg.TimelineID) error {
 	case pending != "":
 		s.TakeOvers = s.TakeOvers.Completed(timeline)
 		s.Follow.Successor = ""
+		s.completeFailover()
 	}
 	return nil
 }

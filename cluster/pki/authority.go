@@ -101,6 +101,7 @@ func (a Authority) IssueFor(who Identity, public crypto.PublicKey, life time.Dur
 		NotBefore: now.Add(-skew), NotAfter: until, KeyUsage: x509.KeyUsageDigitalSignature,
 		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth},
 	}
+	t.Subject.SerialNumber = who.token
 	if who.shown != nil {
 		t.Subject.SerialNumber = revocableSerial(who.shown)
 		if until.After(who.shown.NotAfter) {

@@ -18,7 +18,9 @@ const (
 	Admin  Role = "admin"  // reads and changes everything
 	// Developer makes branches of the parents in its Sources, and reads them by SQL only.
 	Developer Role = "developer"
-	Node      Role = "node" // a member of the cluster
+	// Primary runs "everpage primary" for the one source in its Sources, whose data it reads. Only a token grants it.
+	Primary Role = "primary"
+	Node    Role = "node" // a member of the cluster
 	// Owner is root or the node's account on the node's machine, which can read the data directory anyway.
 	Owner Role = "owner"
 	// Anybody is a client without TLS on a node that allows that. It may do everything except obtain credentials.
@@ -43,6 +45,13 @@ type Identity struct {
 	ended func() error
 	// shown is the certificate that proved the identity, if any.
 	shown *x509.Certificate
+	// token is the serial under which the token that proved it is listed, if any.
+	token string
+}
+
+// OfToken returns the identity that a token proves. A certificate that is issued for it is revoked with the token.
+func OfToken(role Role, name, source, serial string) Identity {
+	return Identity{Role: role, Name: name, Sources: []string{source}, token: serial}
 }
 
 // Known returns an identity that was authenticated without a certificate.
@@ -80,7 +89,9 @@ func (i Identity) CheckLimit() error {
 	switch {
 	case i.Role == Developer && !i.Limited():
 		return fmt.Errorf("a certificate with the role %s must name the sources or branches from which it may make branches", i.Role)
-	case i.Limited() && i.Role != Status && i.Role != Reader && i.Role != Developer:
+	case i.Role == Primary && len(i.Sources) != 1:
+		return fmt.Errorf("a certificate with the role %s must name one source", i.Role)
+	case i.Limited() && !slices.Contains([]Role{Status, Reader, Developer, Primary}, i.Role):
 		return fmt.Errorf("a certificate with the role %s cannot be limited to sources; use the role reader or status", i.Role)
 	case len(i.Sources) > MaxSources:
 		return fmt.Errorf("a certificate can be limited to at most %d sources", MaxSources)

@@ -42,6 +42,19 @@ func FindServer(ctx context.Context, major pg.Major, named string) (string, erro
 	return "", fmt.Errorf("PostgreSQL %d is not installed on this machine: install it (Debian and Ubuntu: postgresql-%d; Red Hat: postgresql%d-server), or specify the directory of its executables with --pg-bin", major, major, major)
 }
 
+// NewestServer finds the programs of the newest supported server, or checks those in the directory that was named.
+func NewestServer(ctx context.Context, named string) (string, error) {
+	for _, major := range slices.Backward(pg.Majors()) {
+		if dir, err := FindServer(ctx, major, named); err == nil {
+			return dir, nil
+		}
+	}
+	if named != "" {
+		return "", fmt.Errorf("%s has no server of PostgreSQL %s", named, pg.MajorRange())
+	}
+	return "", fmt.Errorf("PostgreSQL %s is not installed on this machine: install it, or specify the directory of its executables with --pg-bin", pg.MajorRange())
+}
+
 // serverMajor asks the server of a directory.
 func serverMajor(ctx context.Context, dir string) (pg.Major, error) {
 	path := filepath.Join(dir, "postgres")

@@ -108,6 +108,8 @@ type Clone struct {
 
 	first pg.Oid   // of the databases, as database names it; known while the clone is made
 	wal   walSizes // likewise
+
+	reclaimable int64 // as in Restore
 }
 
 // SourceName is the name of the clone's source. Earlier releases knew only the default one, and wrote none.

@@ -255,7 +255,7 @@ func (c *Clone) checkDisk(dir string) error {
 	if err != nil {
 		return err
 	}
-	if int64(free) < c.Disk {
+	if int64(free)+c.reclaimable < c.Disk {
 		return fmt.Errorf("not enough disk space: --disk is %s, but %s are free in %s", pg.PrettySize(c.Disk), pg.PrettySize(free), filepath.Dir(dir))
 	}
 	return checkHoles(dir)

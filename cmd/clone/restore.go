@@ -49,6 +49,8 @@ type Restore struct {
 	KeepsLimit bool
 	// MountID is the ID to register it under. If it is empty, a random one is chosen.
 	MountID string
+	// Reclaimable is the size of a predecessor on the same file system, which is deleted once this one is followed.
+	Reclaimable int64
 }
 
 // CheckRestore fails if a new restore cannot be mounted at a directory that ClearEmptied has accepted.
@@ -92,6 +94,7 @@ func (r Restore) entryOf(tree *datadir.Tree) *Clone {
 	entry.Tablespaces = slices.Sorted(maps.Values(tree.Tablespaces()))
 	entry.wal = walSizesOf(tree.Settings)
 	entry.MountID = r.MountID
+	entry.reclaimable = r.Reclaimable
 	return entry
 }
 

@@ -260,6 +260,18 @@ func (c *Clone) clearRestore(ctx context.Context) error {
 	if err := overlay.CheckClosed(OverlayOf(c.Dir)); err != nil { // another supervisor's mount
 		return err
 	}
+	if err := c.killServers(ctx); err != nil {
+		return err
+	}
+	for _, point := range c.mountPoints() {
+		if err := fusefs.Abort(point); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (c *Clone) killServers(ctx context.Context) error {
 	for servers := c.serverProcesses(); len(servers) > 0; servers = c.serverProcesses() {
 		for _, p := range servers {
 			p.signal(syscall.SIGKILL)
@@ -272,11 +284,6 @@ func (c *Clone) clearRestore(ctx context.Context) error {
 		awaitReaped(ctx, servers)
 	}
 	awaitReaped(ctx, c.exitedPostmaster())
-	for _, point := range c.mountPoints() {
-		if err := fusefs.Abort(point); err != nil {
-			return err
-		}
-	}
 	return nil
 }
 

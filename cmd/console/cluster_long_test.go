@@ -78,7 +78,8 @@ func TestConsoleOfLocalCluster(t *testing.T) {
 	link := regexp.MustCompile(`http://\S+`).FindString(cluster.run("console"))
 	b.do(chromedp.Navigate(link))
 	b.shows("h1", "History is intact")
-	b.shows(".card.primary", "primary1", "% local", "of 256 MB")
+	b.shows(".card.primary", "cluster/primary", "% local", "of 256 MB")
+	b.shows(".card.server", "Spare", "ready", "primary2")
 	b.until(`document.querySelectorAll('.shard-map button').length === 64 && document.querySelectorAll('.shard-map .replica.full').length === 128`)
 	after := func(command string, condition string) {
 		t.Helper()
@@ -112,12 +113,17 @@ func TestConsoleOfLocalCluster(t *testing.T) {
 	b.shows(".shard", "postgres.public."+table)
 
 	// So does that of a replica.
-	replica := exec.CommandContext(t.Context(), *binary, "restore", filepath.Join(cluster.dir, "mounts", "<img src=x>"), "--standby", "--mount",
+	replica := exec.CommandContext(t.Context(), *binary, "restore", filepath.Join(cluster.dir, "replica", "<img src=x>"), "--standby", "--mount",
 		"--disk", "256MB", "--primary", primary, "--clones", filepath.Join(cluster.dir, "clones"), "--server", servers)
 	if out, err := replica.CombinedOutput(); err != nil {
 		t.Fatalf("%s: %v\n%s", replica, err, out)
 	}
-	b.shows(".card.server", "Replica", "<img src=x>", "% local")
+	defer func() {
+		if out, err := exec.Command(*binary, append(replica.Args[1:3:3], "--unmount", "--force", "--clones", filepath.Join(cluster.dir, "clones"))...).CombinedOutput(); err != nil {
+			t.Errorf("unmount: %v\n%s", err, out)
+		}
+	}()
+	b.shows(".card.server + .card.server", "Replica", "<img src=x>", "% local")
 	if get[bool](b, `!!document.querySelector('main img')`) {
 		t.Error("a name was not treated as text")
 	}
@@ -134,6 +140,7 @@ func TestConsoleOfLocalCluster(t *testing.T) {
 	after("restart node1", `!document.querySelector('.card.bad, .shard-map .unreachable') && document.querySelector('h1').textContent === 'History is intact'`)
 	after("move", `document.querySelector('.card.primary.good')?.textContent.includes('primary2')`)
 	b.shows(".events", "node1 stopped responding", "node1 returned", "a new primary")
+	b.shows(".copies", "holder", "spare", "ready", "ANY 2", "after a shutdown")
 	b.picture("cluster-after-move")
 
 	// Without two nodes, the page promises no restore, and says what hangs.

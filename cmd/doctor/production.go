@@ -27,12 +27,13 @@ const (
 	riskUnusedSettings = "unused-settings"
 	riskNoDump         = "no-pg-dump"
 	riskSubscriptions  = "asynchronous-subscriptions"
+	riskNoSpare        = "no-spare"
 )
 
 // Risks lists the values of Fault.Risk.
 var Risks = []string{
 	riskNoSQL, riskNoGrants, riskNoRetention, riskNoStore, riskNoProof, riskNoBatching, riskUnlimitedSlots, riskSlotTimeout,
-	riskNoSandbox, riskNoFUSE, riskUnconditional, riskUnusedSettings, riskNoDump, riskSubscriptions,
+	riskNoSandbox, riskNoFUSE, riskUnconditional, riskUnusedSettings, riskNoDump, riskSubscriptions, riskNoSpare,
 }
 
 // Accept removes the warnings of some risks. A check that has lost one says so, instead of claiming that all is well.

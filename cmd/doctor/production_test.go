@@ -24,10 +24,13 @@ func TestRisks(t *testing.T) {
 		riskSlotTimeout:    advise("idle_replication_slot_timeout"),
 		riskUnlimitedSlots: advise("max_slot_wal_keep_size"),
 		riskSubscriptions:  advise(stream.NeedSubscribers),
-		riskNoRetention:    func(r *Report) { r.Retention.Seconds = 0 },
-		riskNoStore:        func(r *Report) { r.Stores = []Store{{Node: "node1", Absent: true}} },
-		riskNoProof:        func(r *Report) { r.Info.Proof = nil },
-		riskNoDump:         func(r *Report) { r.DumpError = errors.New("not found") },
+		riskNoSpare: func(r *Report) {
+			r.Status.Primary = &pb.PrimaryStatus{View: &pb.PrimaryView{Phase: pb.PrimaryView_PHASE_MANAGED, Holder: &pb.PrimaryCopy{Name: "db1"}}}
+		},
+		riskNoRetention: func(r *Report) { r.Retention.Seconds = 0 },
+		riskNoStore:     func(r *Report) { r.Stores = []Store{{Node: "node1", Absent: true}} },
+		riskNoProof:     func(r *Report) { r.Info.Proof = nil },
+		riskNoDump:      func(r *Report) { r.DumpError = errors.New("not found") },
 		riskUnusedSettings: func(r *Report) {
 			r.Status.Nodes[0].Health.UnusedSettings = []*pb.UnusedSetting{{Keys: []string{"daily"}, Reason: "why", Remedy: "how"}}
 		},

@@ -93,12 +93,13 @@ A client certificate has one of these roles:
   status     can see the state of the nodes and the backup, but no data or configuration
   developer  can create branches of the parents that it was given, and use its own by SQL
   reader     can read all data of all databases, including password hashes, and use any branch
+  primary    can run the primary of one source; only a token gives this role
   admin      can read and change everything`,
 		Example: `  everpage cert issue backup-check --role reader
   everpage cert list
   everpage cert revoke backup-check`,
 	}
-	c.AddCommand(newCertIssue(g), newCertList(g), newCertRevoke(g),
+	c.AddCommand(newCertIssue(g), newCertToken(g), newCertList(g), newCertRevoke(g),
 		g.rotate("init", "Enable certificates in a cluster that has none", `Create certificates for a cluster that was created with --insecure or by an older release. Then
 restart the other nodes one at a time, with a token and without --insecure:
 

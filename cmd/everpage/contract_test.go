@@ -66,13 +66,13 @@ func TestUnreachable(t *testing.T) {
 		"history give-back":     {"k3vq7xw2hm5a"},
 		"shard show":            {"1"},
 		"cluster forget-server": {"db:5432"}, "import": {t.TempDir()},
-		"cluster set": {"replicas", "2"}, "cert issue": {"ann", "--out", filepath.Join(t.TempDir(), "ann.pem")}, "cert revoke": {"ann"}, "history drop": {"1"}, "history undrop": {"1"}, "store confirm-copy": {keys}, "clone create": {"a"},
+		"cluster set": {"replicas", "2"}, "cert issue": {"ann", "--out", filepath.Join(t.TempDir(), "ann.pem")}, "cert revoke": {"ann"}, "cert token": {"db"}, "history drop": {"1"}, "history undrop": {"1"}, "store confirm-copy": {keys}, "clone create": {"a"},
 		"branch create": {"a"}, "branch url": {"a"}, "branch reset": {"a"}, "branch restore": {"a", "latest"}, "branch rm": {"a"}, "rescue": {"--table", "t", "--file", "-"}, "bisect": {"--query", "select 1", "--from", "0/1"},
 	}
 	for _, c := range leaves(newRoot()) {
 		path := strings.TrimPrefix(c.CommandPath(), "everpage ")
 		switch path {
-		case "serve", "node force-new-cluster", "version", "wal dump", "wal verify", "wal fetch", "bench ingest", "mount", "clone list", "clone hydrate", "clone keep", "clone rm", "clone start", "clone stop", "clone supervise", "sql", "store new-key", "man":
+		case "serve", "primary", "node force-new-cluster", "version", "wal dump", "wal verify", "wal fetch", "bench ingest", "mount", "clone list", "clone hydrate", "clone keep", "clone rm", "clone start", "clone stop", "clone supervise", "sql", "store new-key", "man":
 			continue
 		}
 		for _, output := range []string{"table", "json"} {

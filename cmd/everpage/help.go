@@ -19,7 +19,7 @@ func addCommands(root *cobra.Command, g *globals) {
 			root.AddCommand(c)
 		}
 	}
-	add("setup", "Set up", newServe(g), newAttach(g), newImport(g), newDetach(g), newSource(g))
+	add("setup", "Set up", newServe(g), newPrimary(g), newAttach(g), newImport(g), newDetach(g), newSource(g))
 	add("monitor", "Monitor", newStatus(g), newInfo(g), newDoctor(g), newConsole(g))
 	add("query", "Branch and query", newBranch(g), newClone(g), newSQL(g), newMount(g))
 	add("recover", "Recover data", newChanges(g), newUndo(g), newDiff(g), newRow(g),
@@ -56,7 +56,7 @@ func addCommands(root *cobra.Command, g *globals) {
 func shortUsage(root *cobra.Command) string {
 	text := "Usage:\n  everpage [command]\n\nExamples:\n{{.Example}}\n"
 	for _, group := range [][]string{
-		{"Set up and monitor", "serve", "attach", "status", "doctor", "console"},
+		{"Set up and monitor", "serve", "primary", "attach", "status", "doctor", "console"},
 		{"Recover data", "import", "changes", "undo", "rescue", "restore"},
 		{"Branch and query", "branch", "clone", "sql"},
 		{"Inspect pages and run a cluster", "page", "node"},

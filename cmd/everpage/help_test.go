@@ -156,7 +156,7 @@ func TestShortHelpStaysShort(t *testing.T) {
 	root := newRoot()
 	short := root.UsageString()
 	listed := slices.DeleteFunc(subcommands(root), func(c *cobra.Command) bool { return !strings.Contains(short, c.Short) })
-	if len(listed) != 15 {
+	if len(listed) != 16 {
 		t.Errorf("%d commands are listed:\n%s", len(listed), short)
 	}
 }

@@ -16,6 +16,7 @@ var linuxOnly = map[string]string{
 	"import":                 "it runs a temporary standby",
 	"clone":                  "clones use FUSE and namespaces",
 	"mount":                  "clones use FUSE and namespaces",
+	"primary":                "its data directory is a FUSE mount",
 	"sql":                    "it starts clones",
 	"rescue":                 "it starts a clone",
 	"bisect":                 "it starts clones",

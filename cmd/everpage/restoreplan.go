@@ -162,6 +162,17 @@ func (r *restore) checkSnapshot(ctx context.Context, src *pageapi.Snapshot, clus
 	return nil
 }
 
+// carryFreeSpace gives the successor of a primary its free space maps. It never fails.
+func (r *restore) carryFreeSpace(ctx context.Context, src *pageapi.Snapshot, tree *datadir.Tree) {
+	if !r.inPlace {
+		return
+	}
+	absent := takeover.CarryFreeSpace(ctx, r.client, src, tree, r.purpose.Latest)
+	if absent != "" && r.disk > 0 { // other restores seldom follow a primary that sends its maps
+		tree.Notes = append(tree.Notes, absent)
+	}
+}
+
 // settingsWarnings returns all warnings about the configuration of a planned directory.
 func (r *restore) settingsWarnings(ctx context.Context, tree *datadir.Tree, dir string) (warnings []string) {
 	switch {

@@ -19,7 +19,7 @@ func TestCommandsOfOneSource(t *testing.T) {
 			t.Errorf("%s: TakesSource is %t", path, other)
 		}
 		want := path + " --source b"
-		if other || path == "everpage sql" || path == "everpage branch create" {
+		if other || path == "everpage sql" || path == "everpage primary" || path == "everpage branch create" {
 			want = path
 		}
 		if got := hint.For("b", path); got != want {

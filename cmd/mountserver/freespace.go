@@ -7,6 +7,7 @@ import (
 	"io/fs"
 	"path"
 	"strings"
+	"sync"
 	"syscall"
 	"time"
 
@@ -20,6 +21,7 @@ import (
 const (
 	freeSpacePoll    = 100 * time.Millisecond // a take-over may follow a shutdown at once
 	freeSpaceTimeout = 3 * time.Second
+	lastDeliveryWait = time.Second // a supervisor gives a mount three seconds to end
 	freeSpaceRetry   = 30 * time.Second
 	freeSpaceRefresh = 10 * time.Minute // reaches new nodes, and keeps unchanged maps from expiring
 
@@ -35,13 +37,12 @@ func (s *server) publishForSuccessor(ctx context.Context) {
 	if !s.Origin.Registration.KeepsLimit {
 		return
 	}
-	maps := &freeSpacePublisher{server: s}
 	var logged time.Time
 	for retry.Sleep(ctx, freeSpacePoll) == nil {
 		if !s.speaksForSmallPrimary() {
 			continue
 		}
-		mapsErr := maps.publishIfDue(ctx)
+		mapsErr := s.maps.publishIfDue(ctx)
 		filesErr := s.files.publish(ctx, false)
 		if err := errors.Join(mapsErr, filesErr); err != nil && ctx.Err() == nil && time.Since(logged) > freeSpaceRefresh {
 			s.Log.Warn("could not send the files for a successor to all nodes; retrying", "error", err)
@@ -52,6 +53,8 @@ func (s *server) publishForSuccessor(ctx context.Context) {
 
 // freeSpacePublisher remembers the last attempt to send the maps.
 type freeSpacePublisher struct {
+	mu retry.Mutex // serializes attempts, and guards the other fields
+
 	server *server
 
 	checkPoint pg.LSN           // after which the maps were read
@@ -75,6 +78,10 @@ func (p *freeSpacePublisher) due(control pg.ControlFile, now time.Time) bool {
 }
 
 func (p *freeSpacePublisher) publishIfDue(ctx context.Context) error {
+	if err := p.mu.LockContext(ctx); err != nil {
+		return err
+	}
+	defer p.mu.Unlock()
 	control, err := p.server.dir.Control()
 	if err != nil || !p.due(control, time.Now()) { // the server may be writing it
 		return nil
@@ -185,4 +192,18 @@ type freeSpaceFile struct {
 func (f freeSpaceFile) Close() error {
 	f.dir.Release(f.File)
 	return nil
+}
+
+// deliverForSuccessor precedes the unmounting. A successor may follow a shutdown before the next poll, and its take-over names
+// what has not arrived.
+func (s *server) deliverForSuccessor(ctx context.Context) {
+	if !s.speaksForSmallPrimary() || s.observe().shutdown == 0 || s.has("postmaster.pid") {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, lastDeliveryWait)
+	defer cancel()
+	var sending sync.WaitGroup
+	sending.Go(func() { _ = s.maps.publishIfDue(ctx) })
+	sending.Go(func() { _ = s.files.publish(ctx, true) })
+	sending.Wait()
 }

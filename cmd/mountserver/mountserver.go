@@ -51,9 +51,10 @@ type server struct {
 	Options
 	dir      *overlay.Dir
 	nodes    *remote
-	budget   *budget         // nil unless the mount was created with a limit
-	reporter *reporter       // nil unless the mount is registered
-	files    *filesPublisher // likewise
+	budget   *budget             // nil unless the mount was created with a limit
+	reporter *reporter           // nil unless the mount is registered
+	maps     *freeSpacePublisher // likewise
+	files    *filesPublisher     // likewise
 	observed observed
 	replaced atomic.Bool // the nodes follow the successor of a take-over
 	isNew    bool        // no server had run on it when it was mounted
@@ -85,7 +86,10 @@ func Run(ctx context.Context, o Options) error {
 	if o.Restore {
 		protectFromOOMKiller(o.Log)
 	}
-	fs, err := fusefs.Mount(ctx, pages, o.Options)
+	mounted, unmount := context.WithCancel(context.WithoutCancel(ctx))
+	defer unmount()
+	stopUnmounting := context.AfterFunc(ctx, unmount)
+	fs, err := fusefs.Mount(mounted, pages, o.Options)
 	if err != nil {
 		return err
 	}
@@ -97,6 +101,15 @@ func Run(ctx context.Context, o Options) error {
 	if limit != nil {
 		s.followServer(s.observe())
 		limit.watch(s.dir)
+	}
+	if o.Origin.Registration != nil {
+		s.register()
+	}
+	if o.Origin.Registration != nil && stopUnmounting() {
+		defer context.AfterFunc(ctx, func() {
+			s.deliverForSuccessor(mounted)
+			unmount()
+		})()
 	}
 	if err := s.dir.ForbidReplaced(); err != nil { // that permission lasts for one mount
 		o.Log.Warn("could not withdraw the permission to run a replaced primary", "error", err)
@@ -136,11 +149,16 @@ func protectFromOOMKiller(log *slog.Logger) {
 	}
 }
 
-// runRegistered takes a registered mount through its stages.
-func (s *server) runRegistered(ctx context.Context) {
+// register adds the parts of a registered mount.
+func (s *server) register() {
 	s.reporter = newReporter(s)
+	s.maps = &freeSpacePublisher{server: s}
 	s.files = &filesPublisher{server: s}
 	s.replaced.Store(overlay.Replaced(s.Overlay))
+}
+
+// runRegistered takes a registered mount through its stages.
+func (s *server) runRegistered(ctx context.Context) {
 	reporting, stopReporting := context.WithCancel(ctx)
 	var reports sync.WaitGroup
 	reports.Go(func() { s.reporter.run(reporting) })

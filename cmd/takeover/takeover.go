@@ -30,11 +30,19 @@ type Request struct {
 	HasTarget  bool   // the caller accepts the loss of later commits
 	Mount      bool   // it can start at once
 	KeepsLimit bool   // it evicts pages
+
+	Claim *pb.LockClaim // makes the take-over unattended
+	Order string        // with a Claim: the ID of the order that it carries out, if any
 }
 
 // NewID returns the ID for a take-over, and the secret one under which its directory must be registered if it is a mount.
-func NewID() (id, mountID string) {
-	mountID = rand.Text()
+func NewID() (id, mountID string) { return newID("") }
+
+// NewDisposableID is NewID for a mount that loses its lease once it is replaced.
+func NewDisposableID() (id, mountID string) { return newID(pageapi.DisposableMount) }
+
+func newID(prefix string) (id, mountID string) {
+	mountID = prefix + rand.Text()
 	return shutdownfiles.TakeOverID(mountID), mountID
 }
 
@@ -97,6 +105,7 @@ func (t *TakeOver) call(ctx context.Context, send method, unsupported string) (r
 	}
 	resp, err := send(admin, ctx, &pb.TakeOverRequest{
 		Id: t.ID, Holder: pg.Text(t.Holder), Address: t.Address, HasTarget: t.HasTarget, Mount: t.Mount, KeepsLimit: t.KeepsLimit,
+		Claim: t.Claim, Order: t.Order,
 	})
 	switch status.Code(err) {
 	case codes.OK:

@@ -39,14 +39,16 @@ const (
 
 // Who may call, in words. Owners may call everything.
 var (
-	status = []pki.Role{pki.Status, pki.Reader, pki.Admin, pki.Node}
-	reader = []pki.Role{pki.Reader, pki.Admin, pki.Node}
+	status = []pki.Role{pki.Status, pki.Reader, pki.Admin, pki.Node, pki.Primary}
+	reader = []pki.Role{pki.Reader, pki.Admin, pki.Node, pki.Primary}
 	admin  = []pki.Role{pki.Admin}
 	node   = []pki.Role{pki.Node}
 	// A developer finds a target and manages branches, and reads no data.
-	anyClient = []pki.Role{pki.Status, pki.Developer, pki.Reader, pki.Admin, pki.Node}
+	anyClient = []pki.Role{pki.Status, pki.Developer, pki.Reader, pki.Admin, pki.Node, pki.Primary}
 	developer = []pki.Role{pki.Developer, pki.Reader, pki.Admin}
 	endpoint  = []pki.Role{pki.Reader, pki.Admin}
+	// The handlers restrict the role primary to unattended take-overs.
+	primary = []pki.Role{pki.Admin, pki.Primary}
 	// forwarded are calls of administrators that one node hands on to another.
 	forwarded = []pki.Role{pki.Admin, pki.Node}
 )
@@ -60,7 +62,7 @@ var Table = map[string]Rule{
 	"PageService/ListSlruSegments": {Roles: reader, Branch: true},
 	"PageService/GetPageHistory":   {Roles: reader, Branch: true},
 	"PageService/GetClusterState":  {Roles: reader, Branch: true},
-	"PageService/ResolveTarget":    {Roles: append(developer, pki.Node), Branch: true},
+	"PageService/ResolveTarget":    {Roles: append(developer, pki.Node, pki.Primary), Branch: true},
 	"PageService/GetFingerprint":   {Roles: reader, Branch: true},
 	"PageService/LeaseLsn":         {Roles: reader, Branch: true},
 	"PageService/GetShardMap":      {Roles: anyClient, Scope: SourceOrCluster, Branch: true},
@@ -71,10 +73,10 @@ var Table = map[string]Rule{
 	"AdminService/Attach":            {Roles: admin, Changes: true},
 	"AdminService/Detach":            {Roles: admin, Changes: true},
 	"AdminService/AcceptServer":      {Roles: admin, Changes: true},
-	"AdminService/TakeOver":          {Roles: admin, Changes: true},
-	"AdminService/GiveBack":          {Roles: admin, Changes: true},
+	"AdminService/TakeOver":          {Roles: primary, Changes: true},
+	"AdminService/GiveBack":          {Roles: primary, Changes: true},
 	"AdminService/CheckTakeOver":     {Roles: admin},
-	"AdminService/ConfirmTakeOver":   {Roles: admin},
+	"AdminService/ConfirmTakeOver":   {Roles: primary},
 	"AdminService/DropHistory":       {Roles: admin, Changes: true},
 	"AdminService/Status":            {Roles: status, Scope: SourceOrCluster},
 	"AdminService/Info":              {Roles: reader, Branch: true},
@@ -109,11 +111,20 @@ var Table = map[string]Rule{
 	"AdminService/RemoveSource":      {Roles: admin, Changes: true, Scope: WholeCluster},
 	"AdminService/ListSources":       {Roles: status, Scope: WholeCluster},
 
+	"AdminService/WatchPrimary":       {Roles: primary},
+	"AdminService/HoldLock":           {Roles: primary},
+	"AdminService/ReleaseLock":        {Roles: primary, Changes: true},
+	"AdminService/AttachHolder":       {Roles: primary, Changes: true},
+	"AdminService/HandOver":           {Roles: admin, Changes: true},
+	"AdminService/OrderFailover":      {Roles: admin, Changes: true},
+	"AdminService/MakePrimaryToken":   {Roles: admin, Changes: true, Secret: true, Scope: WholeCluster},
+	"AdminService/RedeemPrimaryToken": {Roles: []pki.Role{pki.Nobody, pki.Primary}, Changes: true, Secret: true, Scope: WholeCluster},
+
 	"AdminService/IssueEndpointCertificate": {Roles: endpoint, Changes: true, Secret: true, Scope: WholeCluster},
 	"AdminService/ListAuthorities":          {Roles: anyClient, Scope: WholeCluster},
 
 	"BackupService/Backups":        {Roles: status},
-	"BackupService/BackupNow":      {Roles: forwarded, Changes: true, PerHost: true}, // a node that joins under a disk budget calls it
+	"BackupService/BackupNow":      {Roles: append(forwarded, pki.Primary), Changes: true, PerHost: true}, // also for a node that joins under a disk budget, and a creation
 	"BackupService/SetRetention":   {Roles: forwarded, Changes: true},
 	"BackupService/CollectGarbage": {Roles: forwarded, Changes: true},
 	"BackupService/VerifyBackup":   {Roles: admin, PerHost: true},

@@ -11,6 +11,15 @@ import (
 // WithPasswordFile is WithPassword for the password in a file. The end of its line is not part of it, and neither are
 // blank lines around it.
 func WithPasswordFile(conninfo, file string) (string, error) {
+	password, err := ReadPassword(file)
+	if err != nil {
+		return "", err
+	}
+	return WithPassword(conninfo, password)
+}
+
+// ReadPassword returns the only line of a file.
+func ReadPassword(file string) (string, error) {
 	content, err := disk.ReadInput(file)
 	if err != nil {
 		return "", err
@@ -22,5 +31,5 @@ func WithPasswordFile(conninfo, file string) (string, error) {
 	if len(lines) != 1 || strings.Contains(lines[0], "\x00") {
 		return "", fmt.Errorf("%s must contain the password on one line, and nothing else", file)
 	}
-	return WithPassword(conninfo, lines[0])
+	return lines[0], nil
 }

@@ -2,6 +2,7 @@
 import { ask, clock, count, h, put, size, table } from './dom.js';
 import { recentAccidents } from './accidents.js';
 import { checks } from './checks.js';
+import { copies } from './copies.js';
 import { headline } from './headline.js';
 import { behind, failingDuties, healthOf, isUp, roleOf, stateOf } from './nodes.js';
 import { shardMap } from './shards.js';
@@ -18,6 +19,7 @@ const situation = (status) => JSON.stringify([
   status.nodes.map((n) => [n.name, stateOf(n)]),
   failingDuties(status).some((d) => d.failure.fault),
   status.leases?.some((l) => l.mount?.problem),
+  status.managed_primary && [status.managed_primary.holder, status.managed_primary.spares, status.managed_primary.refusal],
 ]);
 
 const importState = ({ follow, recoverable }) => JSON.stringify([follow.consistent_lsn, Boolean(recoverable.newest_time)]);
@@ -43,6 +45,7 @@ export default function overview(root, { every, onNews, signal }) {
   const picture = topology(signal);
   const shards = shardMap(signal);
   const charts = trends();
+  const failover = copies();
   const nodes = table('Nodes', ['Node', 'Role', 'State', 'Reads', 'Shards', 'Disk free', 'Page store', 'Release'], []);
   const showFindings = () => {
     if (!status) return;
@@ -58,7 +61,7 @@ export default function overview(root, { every, onNews, signal }) {
   });
   const recent = h('div', { hidden: true }, accidents.section); // until there is a history
   root.classList.add('empty'); // until the first status
-  root.append(verdict.section, picture.section, shards.section, charts.section, doctor.section, recent,
+  root.append(verdict.section, picture.section, shards.section, charts.section, doctor.section, recent, failover.section,
     h('section', { class: 'nodes' }, h('h2', {}, 'Nodes'), nodes));
 
   const readHistory = whenOutdated(detailPeriod, async () => {
@@ -96,6 +99,7 @@ export default function overview(root, { every, onNews, signal }) {
     showFindings();
     shards.setStatus(status);
     charts.add(live.samples);
+    failover.show(status);
     showNodes(nodes.querySelector('tbody'), status);
   });
 

@@ -61,11 +61,24 @@ function serversOf(status) {
     if (m.problem || m.mismatch) return 'bad';
     return m.role === 'standby' ? 'good' : 'wait';
   };
+  const mounted = others.map((m) => ({ state: state(m), title: title(m), tag: localText(m), lines: [ending(m.holder)], share: m.local_share, mounted: true }));
   return {
     primary: primaryCard(status, followed, !follow.standby && primaries.length === 0),
-    others: others.map((m) => ({ state: state(m), title: title(m), tag: localText(m), lines: [ending(m.holder)], share: m.local_share, mounted: true })),
+    others: [...spareCards(status.managed_primary?.spares ?? []), ...mounted],
     copies: mounts.length - others.length - (followed ? 1 : 0),
   };
+}
+
+// spareCards returns one card for all spares, if there are any.
+function spareCards(spares) {
+  if (spares.length === 0) return [];
+  const ready = spares.filter((c) => !c.problem);
+  return [{
+    state: ready.length === spares.length ? 'good' : 'bad',
+    title: spares.length === 1 ? 'Spare' : `${spares.length} spares`,
+    tag: ready.length === spares.length ? 'ready' : `${ready.length} ready`,
+    lines: [ending(spares.map((c) => c.name).join(', '))],
+  }];
 }
 
 // ending keeps the end of a mount's name, where it differs from those of others.
@@ -92,7 +105,7 @@ function primaryCard(status, mount, isWhole) {
     state: trouble ? 'bad' : 'good',
     title: follow.standby ? 'Standby' : 'Primary',
     tag: trouble,
-    lines: [follow.primary, follow.major && `PostgreSQL ${follow.major}${follow.timeline ? `, timeline ${follow.timeline}` : ''}`, mount && ending(mount.holder)],
+    lines: [follow.primary, follow.major && `PostgreSQL ${follow.major}${follow.timeline ? `, timeline ${follow.timeline}` : ''}`, mount && ending(status.managed_primary?.holder?.name ?? mount.holder)],
   };
   if (mount) {
     const limit = mount.limit_bytes && `${size(mount.used_bytes)} of ${size(mount.limit_bytes)}`;
@@ -181,7 +194,7 @@ function picture({ servers, tree, store, name }, width) {
     }),
     tree.nodes.some((n) => n.direct) && s('text', { x: sideWidth + 16, y: rightOf(primary).y - 6 }, 'WAL'),
     servers.primary.mounted && pageArrow(frame, primary, primary.y + primary.height - 14),
-    others.map(([, box]) => pageArrow(frame, box, box.y + box.height / 2)),
+    others.map(([c, box]) => c.mounted && pageArrow(frame, box, box.y + box.height / 2)),
     store.state !== 'none' && [
       arrow({ x: frame.x + frame.width, y: leftOf(storeBox).y }, leftOf(storeBox)),
       s('text', { x: storeBox.x - arrowWidth / 2, y: leftOf(storeBox).y - 6 }, 'backup'),

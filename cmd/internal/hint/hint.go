@@ -17,7 +17,7 @@ import (
 var sourceCommands = []string{
 	"attach", "detach", "status", "info", "doctor", "console", "clone create", "branch create", "sql", "changes", "undo", "diff", "row history", "lsn",
 	"bisect", "rescue", "restore", "rel", "page", "wal fetch", "wal stats", "du", "retention", "keep", "gc", "history", "backup",
-	"prove", "verify", "check", "repair", "shard", "chunk", "bench getpage", "import",
+	"prove", "verify", "check", "repair", "shard", "chunk", "bench getpage", "import", "primary",
 }
 
 // clusterCommand matches the subcommands of sourceCommands that are about the whole cluster.
@@ -31,11 +31,11 @@ func TakesSource(path string) bool {
 	return slices.ContainsFunc(sourceCommands, func(c string) bool { return strings.HasPrefix(path+" ", "everpage "+c+" ") })
 }
 
-// suggestion matches a command with its subcommand. "everpage sql" is only mentioned, never suggested, and serves all sources.
+// suggestion matches a command with its subcommand. "everpage sql" and "everpage primary" are only mentioned.
 // "everpage branch create" is suggested with its parent.
 var suggestion = func() *regexp.Regexp {
-	commands := slices.DeleteFunc(slices.Clone(sourceCommands), func(c string) bool { return c == "sql" || c == "branch create" })
-	const subcommands = "add|drop|end-lease|find|get|give-back|history|list|move|now|rm|set|show|size|undrop"
+	commands := slices.DeleteFunc(slices.Clone(sourceCommands), func(c string) bool { return c == "sql" || c == "primary" || c == "branch create" })
+	const subcommands = "add|drop|end-lease|fail-over|find|get|give-back|hand-over|history|list|move|now|rm|set|show|size|undrop"
 	return regexp.MustCompile(`\beverpage (?:` + strings.Join(commands, "|") + `)\b(?: (?:` + subcommands + `)\b)?`)
 }()
 

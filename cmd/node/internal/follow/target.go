@@ -100,7 +100,7 @@ func targetOf(opt *Options, id string, s *cluster.State) (target, error) {
 	}
 	st, err = st.of(s, b)
 	st.Newest, st.Deleted = s.FollowedTimeline(), b.Dropped > 0
-	if st.Phase.addsHistory() { // the primary may differ from main's server
+	if st.Phase.addsHistory() || !b.Imported { // the primary may differ from main's server
 		st.SystemIdentifier, st.Major, st.WALSegmentSize = f.SystemIdentifier, f.Major, f.WALSegmentSize
 	}
 	return st, err

@@ -10,6 +10,7 @@ import (
 	"everpage/cluster/fsm"
 	"everpage/cmd/node/internal/succession"
 	"everpage/cmd/node/internal/syncrep"
+	"everpage/wal/pg"
 	"everpage/wal/stream"
 )
 
@@ -100,4 +101,20 @@ func (f *Follower) inquireAt(ctx context.Context, s *cluster.State, host stream.
 	}
 	found.Standbys = syncrep.Names(activity.Standbys)
 	return found
+}
+
+// ProbeSetting returns the synchronous_standby_names of main's primary, and the end of its flushed WAL.
+func (f *Follower) ProbeSetting(ctx context.Context) (setting string, position pg.LSN, _ error) {
+	s := f.cluster.State()
+	hosts, err := stream.Hosts(s.Follow.Conninfo)
+	if err != nil {
+		return "", 0, err
+	}
+	for _, host := range hosts {
+		c, err := f.admission.probe(ctx, host)
+		if err == nil && !c.Server.InRecovery && continuesSystem(s, c.Server) && c.Server.Timeline == s.FollowedTimeline() {
+			return c.Server.SynchronousNames, c.Server.Position, nil
+		}
+	}
+	return "", 0, errors.New("the primary does not answer")
 }

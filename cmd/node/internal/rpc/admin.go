@@ -135,6 +135,7 @@ func (a *admin) Status(ctx context.Context, _ *pb.StatusRequest) (*pb.StatusResp
 	resp := a.n.clusterStatus(ctx)
 	s := a.n.cluster.State()
 	a.n.describeSuccession(ctx, s, resp.Follow)
+	resp.Primary = a.n.PrimaryStatus(s)
 	addLeases(resp, s, time.Now())
 	for i, l := range s.Leases {
 		resp.Leases[i].Mount = a.n.MountStatus(s, l)

@@ -28,7 +28,7 @@ func (a *admin) ReportMount(ctx context.Context, req *pb.ReportMountRequest) (*p
 		return nil, pageapi.StatusError(err)
 	}
 	c.Owner = ownerOf(pageapi.Caller(ctx))
-	if s := a.n.cluster.State(); fsm.FindMount(s, c.ID) == nil && fsm.NeverStarted(s, c.Mount) {
+	if s := a.n.cluster.State(); isDisposedOf(s, c.ID) || (fsm.FindMount(s, c.ID) == nil && fsm.NeverStarted(s, c.Mount)) {
 		return &pb.MountResponse{KeepsLimit: c.KeepsLimit, Superseded: true}, nil
 	}
 	unconfirmed, err := a.recordReport(ctx, c, req.Checkpoint)

@@ -33,7 +33,7 @@ func (c *call) allowedReadOnly() bool {
 	case *pb.IssueCertificateRequest, *pb.IssueEndpointCertificateRequest, *pb.RevokeCertificateRequest, *pb.ReportProofRequest, *pb.ConfirmKeyCopyRequest:
 		return true
 	case *pb.JoinRequest, *pb.ReportMountRequest, *pb.ReleaseMountRequest, *pb.CheckMountRequest, *pb.WatchMountRequest, *pb.PutFreeSpaceRequest,
-		*pb.TakeOverRequest:
+		*pb.TakeOverRequest, *pb.WatchPrimaryRequest, *pb.HoldLockRequest:
 		return false
 	}
 	if strings.HasPrefix(c.method, "/"+pb.BranchService_ServiceDesc.ServiceName) { // it would acknowledge commits

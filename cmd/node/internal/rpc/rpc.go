@@ -5,6 +5,7 @@ package rpc
 import (
 	"context"
 	"log/slog"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -88,6 +89,7 @@ type Services struct {
 	counted    leftBehindCache
 	carried    *carried
 	watchers   watchers
+	lock       lockWatch
 	refusals   refusals
 	inspectors atomic.Int32 // see Inspect
 
@@ -142,8 +144,12 @@ func (n *Services) Refresh(s *cluster.State) { n.pages.maps.Store(s.ClientMap())
 // Parts are the parts that the Services answer from.
 func (n *Services) Parts() Options { return n.opt }
 
-// Run records new leases in the object store until ctx ends.
+// Run records new leases in the object store, and attends to "everpage primary", until ctx ends.
 func (n *Services) Run(ctx context.Context) error {
+	var running sync.WaitGroup
+	defer running.Wait()
+	running.Go(func() { n.lock.run(ctx, n.cluster) })
+	running.Go(func() { (&steward{n: n}).run(ctx) })
 	if n.objects != nil && !n.objects.ReadOnly() {
 		n.saver.run(ctx, n.cluster, n.objects, n.opt.Duties)
 	}

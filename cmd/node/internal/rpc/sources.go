@@ -21,6 +21,9 @@ func (a *admin) AddSource(ctx context.Context, req *pb.AddSourceRequest) (*pb.At
 	if err != nil {
 		return nil, status.Error(codes.InvalidArgument, err.Error())
 	}
+	if req.Empty {
+		return &pb.AttachResponse{}, a.n.addEmptySource(ctx, req.Name)
+	}
 	if pageapi.Caller(ctx).Role != pki.Owner {
 		if req.Conninfo, err = stream.FromElsewhere(req.Conninfo); err != nil {
 			return nil, adminError(err)

@@ -13,8 +13,10 @@ import (
 	"everpage/cluster"
 	"everpage/cluster/command"
 	"everpage/cluster/fsm"
+	"everpage/cluster/pki"
 	"everpage/cmd/node/internal/follow"
 	"everpage/cmd/node/internal/succession"
+	"everpage/pageapi"
 	"everpage/pageapi/datadir"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal/pg"
@@ -31,34 +33,43 @@ const (
 	takeOverStoreWait = 5 * time.Second
 )
 
-// assessUnfenced checks a request, and returns the evidence of the nodes with the state that it was asked in.
-func (n *Services) assessUnfenced(ctx context.Context, req *pb.TakeOverRequest) (s *cluster.State, a succession.Assessment, _ error) {
+// admitTakeOver checks a request, and returns a current state.
+func (n *Services) admitTakeOver(ctx context.Context, req *pb.TakeOverRequest) (*cluster.State, error) {
 	if !datadir.TakeOverID.MatchString(req.Id) || len(req.Holder) > maxTakeOverHolder {
-		return nil, a, status.Error(codes.InvalidArgument, "invalid ID or holder of a take-over")
+		return nil, status.Error(codes.InvalidArgument, "invalid ID or holder of a take-over")
 	}
 	if address, _ := stream.ParseAddress(req.Address); address != req.Address {
-		return nil, a, status.Error(codes.InvalidArgument, "invalid address of a successor")
+		return nil, status.Error(codes.InvalidArgument, "invalid address of a successor")
 	}
 	syncing, cancel := context.WithTimeout(ctx, takeOverQuorumWait)
 	defer cancel()
 	if err := n.cluster.ReadBarrier(syncing); err != nil {
-		return nil, a, status.Errorf(codes.FailedPrecondition, "a take-over requires a majority of the voters: %v", err)
+		return nil, status.Errorf(codes.FailedPrecondition, "a take-over requires a majority of the voters: %v", err)
 	}
-	s = n.cluster.State()
+	s := n.cluster.State()
 	if err := s.CheckTakeOver(); err != nil {
-		return nil, a, adminError(err)
+		return nil, adminError(err)
 	}
 	if req.Address != "" {
 		if err := s.CheckSuccessorAddress(); err != nil {
-			return nil, a, adminError(err)
+			return nil, adminError(err)
 		}
 	}
 	if req.KeepsLimit {
 		if err := n.checkKeepsLimit(s, s.Main); err != nil {
-			return nil, a, adminError(err)
+			return nil, adminError(err)
 		}
 	}
-	return s, succession.Assess(hostNames(s), n.askWitnesses(ctx, s, s.Nodes, "")), nil
+	return s, nil
+}
+
+// assessUnfenced checks a request, and returns the evidence of the nodes with the state that it was asked in.
+func (n *Services) assessUnfenced(ctx context.Context, req *pb.TakeOverRequest) (*cluster.State, succession.Assessment, error) {
+	s, err := n.admitTakeOver(ctx, req)
+	if err != nil {
+		return nil, succession.Assessment{}, err
+	}
+	return s, succession.Assess(hostNames(s), n.askWitnesses(ctx, s, s.Nodes, "", nil)), nil
 }
 
 // CheckTakeOver implements pb.AdminServiceServer. It is meant for a planned move, so it assumes that the primary is shut
@@ -82,6 +93,12 @@ func (a *admin) CheckTakeOver(ctx context.Context, req *pb.TakeOverRequest) (*pb
 // TakeOver assesses the evidence of the nodes twice: before the fence, so that a refusal disturbs nothing, and after
 // it, which is the proof. FailedPrecondition means that no fence of this take-over remains.
 func (a *admin) TakeOver(ctx context.Context, req *pb.TakeOverRequest) (*pb.TakeOverResponse, error) {
+	if req.Claim != nil {
+		return a.n.takeOverUnattended(ctx, req)
+	}
+	if pageapi.Caller(ctx).Role == pki.Primary {
+		return nil, errOnlyUnattended
+	}
 	s, before, err := a.n.assessUnfenced(ctx, req)
 	if err != nil {
 		return nil, err
@@ -92,12 +109,18 @@ func (a *admin) TakeOver(ctx context.Context, req *pb.TakeOverRequest) (*pb.Take
 
 	begin := &command.BeginTakeOver{FollowEpoch: s.Follow.Epoch, Address: req.Address}
 	begin.TakeOver = command.TakeOver{ID: req.Id, Holder: req.Holder, BeganUS: time.Now().UnixMicro()}
-	if _, err := a.n.cluster.Propose(ctx, begin); err != nil {
+	return a.n.fence(ctx, s, req, begin, func() (*pb.TakeOverResponse, error) { return a.n.collectFences(ctx, req, before) })
+}
+
+// fence begins a take-over that was checked in a state, and lifts its fence again if collect fails.
+func (n *Services) fence(ctx context.Context, s *cluster.State, req *pb.TakeOverRequest, begin *command.BeginTakeOver,
+	collect func() (*pb.TakeOverResponse, error)) (*pb.TakeOverResponse, error) {
+	if _, err := n.cluster.Propose(ctx, begin); err != nil {
 		return nil, adminError(err)
 	}
-	resp, err := a.n.collectFences(ctx, req, before)
+	resp, err := collect()
 	if err != nil {
-		if _, liftErr := a.n.cluster.Propose(context.WithoutCancel(ctx), &command.RevokeTakeOver{ID: req.Id}); liftErr != nil {
+		if _, liftErr := n.cluster.Propose(context.WithoutCancel(ctx), &command.RevokeTakeOver{ID: req.Id}); liftErr != nil {
 			return nil, status.Errorf(codes.Unavailable, "%v; could not lift the fence: %v", err, liftErr)
 		}
 		for _, warning := range replacementWarnings(s, req) { // lifting the fence does not revive the earlier one
@@ -106,7 +129,7 @@ func (a *admin) TakeOver(ctx context.Context, req *pb.TakeOverRequest) (*pb.Take
 		return nil, adminError(err)
 	}
 	resp.Warnings = append(resp.Warnings, replacementWarnings(s, req)...)
-	a.n.releaseNeverStarted(ctx)
+	n.releaseNeverStarted(ctx)
 	return resp, nil
 }
 
@@ -150,7 +173,7 @@ func (n *Services) collectFences(ctx context.Context, req *pb.TakeOverRequest, b
 	after := before
 	if s.Follow.Conninfo != "" { // otherwise no node streams
 		responsive := slices.DeleteFunc(slices.Clone(s.Nodes), func(node fsm.Node) bool { return slices.Contains(before.Silent, node.Name) })
-		after = before.Confirm(hostNames(s), n.askWitnesses(ctx, s, responsive, req.Id))
+		after = before.Confirm(hostNames(s), n.askWitnesses(ctx, s, responsive, req.Id, nil))
 	}
 	old := mountedPrimaryOf(n.cluster.State())
 	confirmed := false
@@ -186,7 +209,7 @@ func (n *Services) describeTakeOver(s *cluster.State, req *pb.TakeOverRequest, a
 	if a.Risk != nil {
 		resp.Warnings = append(resp.Warnings, a.Risk.Error())
 	}
-	if req.KeepsLimit && !a.WaitsForNodes() {
+	if req.KeepsLimit && req.Claim == nil && !a.WaitsForNodes() {
 		resp.Warnings = append(resp.Warnings, fmt.Sprintf("commits do not wait for the nodes (%s), so the last ones would be lost "+
 			"with this machine; name the nodes in that setting", a.Assumption()))
 	}
@@ -196,6 +219,8 @@ func (n *Services) describeTakeOver(s *cluster.State, req *pb.TakeOverRequest, a
 	}
 	return resp
 }
+
+var errOnlyUnattended = status.Error(codes.PermissionDenied, `the role primary may only act on the take-overs of "everpage primary"`)
 
 var errTakeOverEnded = follow.StateErrorf("the take-over was given back, or replaced by a later one")
 
@@ -268,6 +293,9 @@ func (a *admin) GiveBack(ctx context.Context, req *pb.GiveBackRequest) (*pb.Take
 	mayExist := slices.Contains(known, req.Id) || (req.MayBeUnknown && s.AllKnow(fsm.TakeOverFormat))
 	if !datadir.TakeOverID.MatchString(req.Id) || !mayExist {
 		return nil, status.Errorf(codes.NotFound, `take-over %.40q does not exist; "everpage status" shows a pending one`, req.Id)
+	}
+	if pageapi.Caller(ctx).Role == pki.Primary && req.Id == s.TakeOvers.Pending.ID && fsm.IsAttendedPending(s) {
+		return nil, errOnlyUnattended
 	}
 	if _, err := a.n.cluster.Propose(ctx, &command.RevokeTakeOver{ID: req.Id}); err != nil {
 		return nil, adminError(err)

@@ -3,6 +3,8 @@ package rpc
 import (
 	"context"
 	"fmt"
+	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -53,31 +55,37 @@ func reportFromWire(node string, resp *pb.WitnessResponse) succession.Report {
 	return r
 }
 
-// askWitnesses returns the reports of those nodes that respond, once they know a state. See Follower.Witness for takeOver.
-func (n *Services) askWitnesses(ctx context.Context, s *cluster.State, nodes []fsm.Node, takeOver string) (reports []succession.Report) {
+// askWitnesses returns the reports of those nodes that respond, by name, once they know a state. See Follower.Witness for
+// takeOver. If enough is not nil and accepts the reports so far, the other nodes get only fenceGrace.
+func (n *Services) askWitnesses(ctx context.Context, s *cluster.State, nodes []fsm.Node, takeOver string,
+	enough func([]succession.Report) bool) (reports []succession.Report) {
 	ctx, cancel := context.WithTimeout(ctx, witnessTimeout)
 	defer cancel()
-	responses := make([]*pb.WitnessResponse, len(nodes))
+	var mu sync.Mutex
 	var asking sync.WaitGroup
-	for i, node := range nodes {
+	for _, node := range nodes {
 		asking.Go(func() {
-			req := &pb.WitnessRequest{NodeId: node.ID, FollowEpoch: s.Follow.Epoch, TakeOver: takeOver}
-			var err error
-			if node.ID == n.cluster.ID() {
-				responses[i], err = (&nodeService{n: n}).Witness(ctx, req)
-			} else {
-				responses[i], err = n.peers.Witness(ctx, n.cluster.PageAddress(node.ID), req)
-			}
+			resp, err := n.askWitness(ctx, node, &pb.WitnessRequest{NodeId: node.ID, FollowEpoch: s.Follow.Epoch, TakeOver: takeOver})
 			if err != nil {
 				n.opt.Log.Warn("a node is silent during a take-over", "silent", node.Name, "error", err)
+				return
+			}
+			mu.Lock()
+			defer mu.Unlock()
+			reports = append(reports, reportFromWire(node.Name, resp))
+			if enough != nil && enough(reports) {
+				time.AfterFunc(fenceGrace, cancel)
 			}
 		})
 	}
 	asking.Wait()
-	for i, resp := range responses {
-		if resp != nil {
-			reports = append(reports, reportFromWire(nodes[i].Name, resp))
-		}
-	}
+	slices.SortFunc(reports, func(a, b succession.Report) int { return strings.Compare(a.Node, b.Node) })
 	return reports
+}
+
+func (n *Services) askWitness(ctx context.Context, node fsm.Node, req *pb.WitnessRequest) (*pb.WitnessResponse, error) {
+	if node.ID == n.cluster.ID() {
+		return (&nodeService{n: n}).Witness(ctx, req)
+	}
+	return n.peers.Witness(ctx, n.cluster.PageAddress(node.ID), req)
 }

@@ -658,6 +658,8 @@ type TakeOverRequest struct {
 	Mount         bool                   `protobuf:"varint,4,opt,name=mount,proto3" json:"mount,omitempty"`                             // the successor can start at once, so the primary may still be running
 	KeepsLimit    bool                   `protobuf:"varint,5,opt,name=keeps_limit,json=keepsLimit,proto3" json:"keeps_limit,omitempty"` // the successor evicts pages, as in MountReport
 	Address       string                 `protobuf:"bytes,6,opt,name=address,proto3" json:"address,omitempty"`                          // HOST:PORT of the successor; empty: one that is attached, or will be
+	Claim         *LockClaim             `protobuf:"bytes,7,opt,name=claim,proto3" json:"claim,omitempty"`                              // makes it unattended
+	Order         string                 `protobuf:"bytes,8,opt,name=order,proto3" json:"order,omitempty"`                              // with claim: the ID of the FailoverOrder that the caller knows
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -730,6 +732,20 @@ func (x *TakeOverRequest) GetKeepsLimit() bool {
 func (x *TakeOverRequest) GetAddress() string {
 	if x != nil {
 		return x.Address
+	}
+	return ""
+}
+
+func (x *TakeOverRequest) GetClaim() *LockClaim {
+	if x != nil {
+		return x.Claim
+	}
+	return nil
+}
+
+func (x *TakeOverRequest) GetOrder() string {
+	if x != nil {
+		return x.Order
 	}
 	return ""
 }
@@ -1510,6 +1526,7 @@ type StatusResponse struct {
 	MissingReplicas uint32                 `protobuf:"varint,7,opt,name=missing_replicas,json=missingReplicas,proto3" json:"missing_replicas,omitempty"` // shortfall over all shards
 	JoiningReplicas uint32                 `protobuf:"varint,8,opt,name=joining_replicas,json=joiningReplicas,proto3" json:"joining_replicas,omitempty"` // missing replicas that are being copied
 	Leases          []*LeaseStatus         `protobuf:"bytes,9,rep,name=leases,proto3" json:"leases,omitempty"`
+	Primary         *PrimaryStatus         `protobuf:"bytes,10,opt,name=primary,proto3" json:"primary,omitempty"` // absent unless "everpage primary" is in use
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
 }
@@ -1603,6 +1620,13 @@ func (x *StatusResponse) GetJoiningReplicas() uint32 {
 func (x *StatusResponse) GetLeases() []*LeaseStatus {
 	if x != nil {
 		return x.Leases
+	}
+	return nil
+}
+
+func (x *StatusResponse) GetPrimary() *PrimaryStatus {
+	if x != nil {
+		return x.Primary
 	}
 	return nil
 }
@@ -7265,7 +7289,7 @@ var File_everpage_v1_admin_proto protoreflect.FileDescriptor
 
 const file_everpage_v1_admin_proto_rawDesc = "" +
 	"\n" +
-	"\x17everpage/v1/admin.proto\x12\veverpage.v1\x1a\x18everpage/v1/source.proto\x1a\x17everpage/v1/types.proto\"\x8b\x01\n" +
+	"\x17everpage/v1/admin.proto\x12\veverpage.v1\x1a\x19everpage/v1/primary.proto\x1a\x18everpage/v1/source.proto\x1a\x17everpage/v1/types.proto\"\x8b\x01\n" +
 	"\x0fActivityRequest\x12\x16\n" +
 	"\x06branch\x18\x01 \x01(\rR\x06branch\x12\x17\n" +
 	"\afrom_us\x18\x02 \x01(\x10R\x06fromUs\x12\x13\n" +
@@ -7318,7 +7342,7 @@ const file_everpage_v1_admin_proto_rawDesc = "" +
 	"\x13AcceptServerRequest\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x1f\n" +
 	"\vnew_history\x18\x02 \x01(\bR\n" +
-	"newHistory\"\xa9\x01\n" +
+	"newHistory\"\xed\x01\n" +
 	"\x0fTakeOverRequest\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x16\n" +
 	"\x06holder\x18\x02 \x01(\tR\x06holder\x12\x1d\n" +
@@ -7327,7 +7351,9 @@ const file_everpage_v1_admin_proto_rawDesc = "" +
 	"\x05mount\x18\x04 \x01(\bR\x05mount\x12\x1f\n" +
 	"\vkeeps_limit\x18\x05 \x01(\bR\n" +
 	"keepsLimit\x12\x18\n" +
-	"\aaddress\x18\x06 \x01(\tR\aaddress\"\xa5\x02\n" +
+	"\aaddress\x18\x06 \x01(\tR\aaddress\x12,\n" +
+	"\x05claim\x18\a \x01(\v2\x16.everpage.v1.LockClaimR\x05claim\x12\x14\n" +
+	"\x05order\x18\b \x01(\tR\x05order\"\xa5\x02\n" +
 	"\x10TakeOverResponse\x12\x16\n" +
 	"\x06branch\x18\x01 \x01(\rR\x06branch\x12\x17\n" +
 	"\aend_lsn\x18\x02 \x01(\x04R\x06endLsn\x12'\n" +
@@ -7382,7 +7408,7 @@ const file_everpage_v1_admin_proto_rawDesc = "" +
 	"\x14ForgetServerResponse\x12\x14\n" +
 	"\x05slots\x18\x01 \x03(\tR\x05slots\x12\x10\n" +
 	"\x03sql\x18\x02 \x01(\tR\x03sql\"\x0f\n" +
-	"\rStatusRequest\"\xe0\x02\n" +
+	"\rStatusRequest\"\x96\x03\n" +
 	"\x0eStatusResponse\x12\x18\n" +
 	"\acluster\x18\x01 \x01(\tR\acluster\x12-\n" +
 	"\x05nodes\x18\x02 \x03(\v2\x17.everpage.v1.NodeStatusR\x05nodes\x121\n" +
@@ -7392,7 +7418,9 @@ const file_everpage_v1_admin_proto_rawDesc = "" +
 	"\breplicas\x18\x06 \x01(\rR\breplicas\x12)\n" +
 	"\x10missing_replicas\x18\a \x01(\rR\x0fmissingReplicas\x12)\n" +
 	"\x10joining_replicas\x18\b \x01(\rR\x0fjoiningReplicas\x120\n" +
-	"\x06leases\x18\t \x03(\v2\x18.everpage.v1.LeaseStatusR\x06leases\"\xe2\x01\n" +
+	"\x06leases\x18\t \x03(\v2\x18.everpage.v1.LeaseStatusR\x06leases\x124\n" +
+	"\aprimary\x18\n" +
+	" \x01(\v2\x1a.everpage.v1.PrimaryStatusR\aprimary\"\xe2\x01\n" +
 	"\vLeaseStatus\x12\x14\n" +
 	"\x05lease\x18\x01 \x01(\x04R\x05lease\x12\x16\n" +
 	"\x06branch\x18\x02 \x01(\rR\x06branch\x12\x10\n" +
@@ -7888,7 +7916,7 @@ const file_everpage_v1_admin_proto_rawDesc = "" +
 	"\x05hosts\x18\x02 \x03(\tR\x05hosts\"\x18\n" +
 	"\x16ListAuthoritiesRequest\";\n" +
 	"\x17ListAuthoritiesResponse\x12 \n" +
-	"\vauthorities\x18\x01 \x03(\fR\vauthorities2\xab\x1a\n" +
+	"\vauthorities\x18\x01 \x03(\fR\vauthorities2\xc7\x1f\n" +
 	"\fAdminService\x12A\n" +
 	"\x06Attach\x12\x1a.everpage.v1.AttachRequest\x1a\x1b.everpage.v1.AttachResponse\x12A\n" +
 	"\x06Detach\x12\x1a.everpage.v1.DetachRequest\x1a\x1b.everpage.v1.DetachResponse\x12M\n" +
@@ -7896,7 +7924,15 @@ const file_everpage_v1_admin_proto_rawDesc = "" +
 	"\bTakeOver\x12\x1c.everpage.v1.TakeOverRequest\x1a\x1d.everpage.v1.TakeOverResponse\x12L\n" +
 	"\rCheckTakeOver\x12\x1c.everpage.v1.TakeOverRequest\x1a\x1d.everpage.v1.TakeOverResponse\x12T\n" +
 	"\x0fConfirmTakeOver\x12#.everpage.v1.ConfirmTakeOverRequest\x1a\x1c.everpage.v1.TakeOverOutcome\x12F\n" +
-	"\bGiveBack\x12\x1c.everpage.v1.GiveBackRequest\x1a\x1c.everpage.v1.TakeOverOutcome\x12P\n" +
+	"\bGiveBack\x12\x1c.everpage.v1.GiveBackRequest\x1a\x1c.everpage.v1.TakeOverOutcome\x12J\n" +
+	"\fWatchPrimary\x12 .everpage.v1.WatchPrimaryRequest\x1a\x18.everpage.v1.PrimaryView\x12G\n" +
+	"\bHoldLock\x12\x1c.everpage.v1.HoldLockRequest\x1a\x1d.everpage.v1.HoldLockResponse\x12P\n" +
+	"\vReleaseLock\x12\x1f.everpage.v1.ReleaseLockRequest\x1a .everpage.v1.ReleaseLockResponse\x12S\n" +
+	"\fAttachHolder\x12 .everpage.v1.AttachHolderRequest\x1a!.everpage.v1.AttachHolderResponse\x12G\n" +
+	"\bHandOver\x12\x1c.everpage.v1.HandOverRequest\x1a\x1d.everpage.v1.HandOverResponse\x12V\n" +
+	"\rOrderFailover\x12!.everpage.v1.OrderFailoverRequest\x1a\".everpage.v1.OrderFailoverResponse\x12X\n" +
+	"\x10MakePrimaryToken\x12$.everpage.v1.MakePrimaryTokenRequest\x1a\x1e.everpage.v1.MakeTokenResponse\x12c\n" +
+	"\x12RedeemPrimaryToken\x12&.everpage.v1.RedeemPrimaryTokenRequest\x1a%.everpage.v1.IssueCertificateResponse\x12P\n" +
 	"\vDropHistory\x12\x1f.everpage.v1.DropHistoryRequest\x1a .everpage.v1.DropHistoryResponse\x12A\n" +
 	"\x06Status\x12\x1a.everpage.v1.StatusRequest\x1a\x1b.everpage.v1.StatusResponse\x12;\n" +
 	"\x04Info\x12\x18.everpage.v1.InfoRequest\x1a\x19.everpage.v1.InfoResponse\x12\\\n" +
@@ -8056,17 +8092,33 @@ var file_everpage_v1_admin_proto_goTypes = []any{
 	(*ListAuthoritiesResponse)(nil),         // 100: everpage.v1.ListAuthoritiesResponse
 	nil,                                     // 101: everpage.v1.ReserveTimelineResponse.HistoriesEntry
 	nil,                                     // 102: everpage.v1.ReserveTimelineResponse.PlannedEntry
-	(*Collecting)(nil),                      // 103: everpage.v1.Collecting
-	(*DiskBudget)(nil),                      // 104: everpage.v1.DiskBudget
-	(*NodeHealth)(nil),                      // 105: everpage.v1.NodeHealth
-	(*LocalHistory)(nil),                    // 106: everpage.v1.LocalHistory
-	(*PageReads)(nil),                       // 107: everpage.v1.PageReads
-	(*RelFork)(nil),                         // 108: everpage.v1.RelFork
-	(*AddSourceRequest)(nil),                // 109: everpage.v1.AddSourceRequest
-	(*ListSourcesRequest)(nil),              // 110: everpage.v1.ListSourcesRequest
-	(*RemoveSourceRequest)(nil),             // 111: everpage.v1.RemoveSourceRequest
-	(*ListSourcesResponse)(nil),             // 112: everpage.v1.ListSourcesResponse
-	(*RemoveSourceResponse)(nil),            // 113: everpage.v1.RemoveSourceResponse
+	(*LockClaim)(nil),                       // 103: everpage.v1.LockClaim
+	(*PrimaryStatus)(nil),                   // 104: everpage.v1.PrimaryStatus
+	(*Collecting)(nil),                      // 105: everpage.v1.Collecting
+	(*DiskBudget)(nil),                      // 106: everpage.v1.DiskBudget
+	(*NodeHealth)(nil),                      // 107: everpage.v1.NodeHealth
+	(*LocalHistory)(nil),                    // 108: everpage.v1.LocalHistory
+	(*PageReads)(nil),                       // 109: everpage.v1.PageReads
+	(*RelFork)(nil),                         // 110: everpage.v1.RelFork
+	(*WatchPrimaryRequest)(nil),             // 111: everpage.v1.WatchPrimaryRequest
+	(*HoldLockRequest)(nil),                 // 112: everpage.v1.HoldLockRequest
+	(*ReleaseLockRequest)(nil),              // 113: everpage.v1.ReleaseLockRequest
+	(*AttachHolderRequest)(nil),             // 114: everpage.v1.AttachHolderRequest
+	(*HandOverRequest)(nil),                 // 115: everpage.v1.HandOverRequest
+	(*OrderFailoverRequest)(nil),            // 116: everpage.v1.OrderFailoverRequest
+	(*MakePrimaryTokenRequest)(nil),         // 117: everpage.v1.MakePrimaryTokenRequest
+	(*RedeemPrimaryTokenRequest)(nil),       // 118: everpage.v1.RedeemPrimaryTokenRequest
+	(*AddSourceRequest)(nil),                // 119: everpage.v1.AddSourceRequest
+	(*ListSourcesRequest)(nil),              // 120: everpage.v1.ListSourcesRequest
+	(*RemoveSourceRequest)(nil),             // 121: everpage.v1.RemoveSourceRequest
+	(*PrimaryView)(nil),                     // 122: everpage.v1.PrimaryView
+	(*HoldLockResponse)(nil),                // 123: everpage.v1.HoldLockResponse
+	(*ReleaseLockResponse)(nil),             // 124: everpage.v1.ReleaseLockResponse
+	(*AttachHolderResponse)(nil),            // 125: everpage.v1.AttachHolderResponse
+	(*HandOverResponse)(nil),                // 126: everpage.v1.HandOverResponse
+	(*OrderFailoverResponse)(nil),           // 127: everpage.v1.OrderFailoverResponse
+	(*ListSourcesResponse)(nil),             // 128: everpage.v1.ListSourcesResponse
+	(*RemoveSourceResponse)(nil),            // 129: everpage.v1.RemoveSourceResponse
 }
 var file_everpage_v1_admin_proto_depIdxs = []int32{
 	2,   // 0: everpage.v1.ActivityResponse.kinds:type_name -> everpage.v1.KindActivity
@@ -8075,140 +8127,158 @@ var file_everpage_v1_admin_proto_depIdxs = []int32{
 	4,   // 3: everpage.v1.KindActivity.wal:type_name -> everpage.v1.WALAmounts
 	4,   // 4: everpage.v1.RelationActivity.wal:type_name -> everpage.v1.WALAmounts
 	7,   // 5: everpage.v1.AttachResponse.checks:type_name -> everpage.v1.Preflight
-	14,  // 6: everpage.v1.TakeOverOutcome.pending:type_name -> everpage.v1.PendingTakeOver
-	39,  // 7: everpage.v1.StatusResponse.nodes:type_name -> everpage.v1.NodeStatus
-	40,  // 8: everpage.v1.StatusResponse.follow:type_name -> everpage.v1.FollowStatus
-	24,  // 9: everpage.v1.StatusResponse.leases:type_name -> everpage.v1.LeaseStatus
-	27,  // 10: everpage.v1.LeaseStatus.mount:type_name -> everpage.v1.MountStatus
-	26,  // 11: everpage.v1.MountReport.usage:type_name -> everpage.v1.MountUsage
-	25,  // 12: everpage.v1.MountStatus.report:type_name -> everpage.v1.MountReport
-	25,  // 13: everpage.v1.ReportMountRequest.report:type_name -> everpage.v1.MountReport
-	29,  // 14: everpage.v1.ReportMountRequest.checkpoint:type_name -> everpage.v1.MountCheckpoint
-	31,  // 15: everpage.v1.WatchMountRequest.known:type_name -> everpage.v1.MountStanding
-	103, // 16: everpage.v1.NodeStatus.collecting:type_name -> everpage.v1.Collecting
-	104, // 17: everpage.v1.NodeStatus.budget:type_name -> everpage.v1.DiskBudget
-	105, // 18: everpage.v1.NodeStatus.health:type_name -> everpage.v1.NodeHealth
-	106, // 19: everpage.v1.NodeStatus.local_history:type_name -> everpage.v1.LocalHistory
-	107, // 20: everpage.v1.NodeStatus.page_reads:type_name -> everpage.v1.PageReads
-	41,  // 21: everpage.v1.FollowStatus.standby:type_name -> everpage.v1.StandbyStatus
-	14,  // 22: everpage.v1.FollowStatus.take_over:type_name -> everpage.v1.PendingTakeOver
-	15,  // 23: everpage.v1.FollowStatus.left_behind:type_name -> everpage.v1.LeftBehind
-	44,  // 24: everpage.v1.RepairResponse.relations:type_name -> everpage.v1.DamagedRelation
-	50,  // 25: everpage.v1.InfoResponse.branches:type_name -> everpage.v1.BranchInfo
-	47,  // 26: everpage.v1.InfoResponse.proof:type_name -> everpage.v1.Proof
-	47,  // 27: everpage.v1.ReportProofRequest.proof:type_name -> everpage.v1.Proof
-	52,  // 28: everpage.v1.BranchInfo.lost:type_name -> everpage.v1.LostCommit
-	44,  // 29: everpage.v1.BranchInfo.damaged:type_name -> everpage.v1.DamagedRelation
-	51,  // 30: everpage.v1.BranchInfo.restore_points:type_name -> everpage.v1.RestorePoint
-	101, // 31: everpage.v1.ReserveTimelineResponse.histories:type_name -> everpage.v1.ReserveTimelineResponse.HistoriesEntry
-	102, // 32: everpage.v1.ReserveTimelineResponse.planned:type_name -> everpage.v1.ReserveTimelineResponse.PlannedEntry
-	65,  // 33: everpage.v1.ListShardsResponse.shards:type_name -> everpage.v1.ShardInfo
-	66,  // 34: everpage.v1.ShardInfo.replicas:type_name -> everpage.v1.ShardReplica
-	108, // 35: everpage.v1.ListChunksRequest.rel:type_name -> everpage.v1.RelFork
-	72,  // 36: everpage.v1.ListChunksRequest.after:type_name -> everpage.v1.ChunkName
-	108, // 37: everpage.v1.ChunkName.rel:type_name -> everpage.v1.RelFork
-	74,  // 38: everpage.v1.ListChunksResponse.chunks:type_name -> everpage.v1.ChunkInfo
-	72,  // 39: everpage.v1.ChunkInfo.chunk:type_name -> everpage.v1.ChunkName
-	66,  // 40: everpage.v1.ChunkInfo.replicas:type_name -> everpage.v1.ShardReplica
-	72,  // 41: everpage.v1.MoveChunkRequest.chunk:type_name -> everpage.v1.ChunkName
-	83,  // 42: everpage.v1.ListCertificatesResponse.certificates:type_name -> everpage.v1.Certificate
-	91,  // 43: everpage.v1.ListNotableResponse.transactions:type_name -> everpage.v1.NotableTransaction
-	90,  // 44: everpage.v1.ListNotableResponse.gaps:type_name -> everpage.v1.LSNRange
-	92,  // 45: everpage.v1.NotableTransaction.files:type_name -> everpage.v1.NotableFile
-	93,  // 46: everpage.v1.NotableTransaction.messages:type_name -> everpage.v1.LogicalMessage
-	90,  // 47: everpage.v1.ListWritesResponse.gaps:type_name -> everpage.v1.LSNRange
-	96,  // 48: everpage.v1.ListWritesResponse.commits:type_name -> everpage.v1.CommitWrites
-	97,  // 49: everpage.v1.ListWritesResponse.buckets:type_name -> everpage.v1.WriteBucket
-	93,  // 50: everpage.v1.ListWritesResponse.messages:type_name -> everpage.v1.LogicalMessage
-	5,   // 51: everpage.v1.AdminService.Attach:input_type -> everpage.v1.AttachRequest
-	16,  // 52: everpage.v1.AdminService.Detach:input_type -> everpage.v1.DetachRequest
-	8,   // 53: everpage.v1.AdminService.AcceptServer:input_type -> everpage.v1.AcceptServerRequest
-	9,   // 54: everpage.v1.AdminService.TakeOver:input_type -> everpage.v1.TakeOverRequest
-	9,   // 55: everpage.v1.AdminService.CheckTakeOver:input_type -> everpage.v1.TakeOverRequest
-	11,  // 56: everpage.v1.AdminService.ConfirmTakeOver:input_type -> everpage.v1.ConfirmTakeOverRequest
-	12,  // 57: everpage.v1.AdminService.GiveBack:input_type -> everpage.v1.GiveBackRequest
-	17,  // 58: everpage.v1.AdminService.DropHistory:input_type -> everpage.v1.DropHistoryRequest
-	22,  // 59: everpage.v1.AdminService.Status:input_type -> everpage.v1.StatusRequest
-	45,  // 60: everpage.v1.AdminService.Info:input_type -> everpage.v1.InfoRequest
-	55,  // 61: everpage.v1.AdminService.ReserveTimeline:input_type -> everpage.v1.ReserveTimelineRequest
-	28,  // 62: everpage.v1.AdminService.ReportMount:input_type -> everpage.v1.ReportMountRequest
-	32,  // 63: everpage.v1.AdminService.ReleaseMount:input_type -> everpage.v1.ReleaseMountRequest
-	33,  // 64: everpage.v1.AdminService.CheckMount:input_type -> everpage.v1.CheckMountRequest
-	30,  // 65: everpage.v1.AdminService.WatchMount:input_type -> everpage.v1.WatchMountRequest
-	35,  // 66: everpage.v1.AdminService.PutFreeSpace:input_type -> everpage.v1.PutFreeSpaceRequest
-	37,  // 67: everpage.v1.AdminService.GetFreeSpace:input_type -> everpage.v1.GetFreeSpaceRequest
-	57,  // 68: everpage.v1.AdminService.ReadTail:input_type -> everpage.v1.ReadTailRequest
-	59,  // 69: everpage.v1.AdminService.ReadWALFile:input_type -> everpage.v1.ReadWALFileRequest
-	53,  // 70: everpage.v1.AdminService.Check:input_type -> everpage.v1.CheckRequest
-	42,  // 71: everpage.v1.AdminService.Repair:input_type -> everpage.v1.RepairRequest
-	61,  // 72: everpage.v1.AdminService.SetNode:input_type -> everpage.v1.SetNodeRequest
-	63,  // 73: everpage.v1.AdminService.ListShards:input_type -> everpage.v1.ListShardsRequest
-	67,  // 74: everpage.v1.AdminService.MoveShard:input_type -> everpage.v1.MoveShardRequest
-	69,  // 75: everpage.v1.AdminService.SetCluster:input_type -> everpage.v1.SetClusterRequest
-	20,  // 76: everpage.v1.AdminService.ForgetServer:input_type -> everpage.v1.ForgetServerRequest
-	71,  // 77: everpage.v1.AdminService.ListChunks:input_type -> everpage.v1.ListChunksRequest
-	75,  // 78: everpage.v1.AdminService.MoveChunk:input_type -> everpage.v1.MoveChunkRequest
-	77,  // 79: everpage.v1.AdminService.MakeToken:input_type -> everpage.v1.MakeTokenRequest
-	79,  // 80: everpage.v1.AdminService.IssueCertificate:input_type -> everpage.v1.IssueCertificateRequest
-	98,  // 81: everpage.v1.AdminService.IssueEndpointCertificate:input_type -> everpage.v1.IssueEndpointCertificateRequest
-	99,  // 82: everpage.v1.AdminService.ListAuthorities:input_type -> everpage.v1.ListAuthoritiesRequest
-	81,  // 83: everpage.v1.AdminService.ListCertificates:input_type -> everpage.v1.ListCertificatesRequest
-	84,  // 84: everpage.v1.AdminService.RevokeCertificate:input_type -> everpage.v1.RevokeCertificateRequest
-	86,  // 85: everpage.v1.AdminService.RotateSecrets:input_type -> everpage.v1.RotateSecretsRequest
-	48,  // 86: everpage.v1.AdminService.ReportProof:input_type -> everpage.v1.ReportProofRequest
-	0,   // 87: everpage.v1.AdminService.Activity:input_type -> everpage.v1.ActivityRequest
-	88,  // 88: everpage.v1.AdminService.ListNotable:input_type -> everpage.v1.ListNotableRequest
-	94,  // 89: everpage.v1.AdminService.ListWrites:input_type -> everpage.v1.ListWritesRequest
-	109, // 90: everpage.v1.AdminService.AddSource:input_type -> everpage.v1.AddSourceRequest
-	110, // 91: everpage.v1.AdminService.ListSources:input_type -> everpage.v1.ListSourcesRequest
-	111, // 92: everpage.v1.AdminService.RemoveSource:input_type -> everpage.v1.RemoveSourceRequest
-	6,   // 93: everpage.v1.AdminService.Attach:output_type -> everpage.v1.AttachResponse
-	19,  // 94: everpage.v1.AdminService.Detach:output_type -> everpage.v1.DetachResponse
-	6,   // 95: everpage.v1.AdminService.AcceptServer:output_type -> everpage.v1.AttachResponse
-	10,  // 96: everpage.v1.AdminService.TakeOver:output_type -> everpage.v1.TakeOverResponse
-	10,  // 97: everpage.v1.AdminService.CheckTakeOver:output_type -> everpage.v1.TakeOverResponse
-	13,  // 98: everpage.v1.AdminService.ConfirmTakeOver:output_type -> everpage.v1.TakeOverOutcome
-	13,  // 99: everpage.v1.AdminService.GiveBack:output_type -> everpage.v1.TakeOverOutcome
-	18,  // 100: everpage.v1.AdminService.DropHistory:output_type -> everpage.v1.DropHistoryResponse
-	23,  // 101: everpage.v1.AdminService.Status:output_type -> everpage.v1.StatusResponse
-	46,  // 102: everpage.v1.AdminService.Info:output_type -> everpage.v1.InfoResponse
-	56,  // 103: everpage.v1.AdminService.ReserveTimeline:output_type -> everpage.v1.ReserveTimelineResponse
-	34,  // 104: everpage.v1.AdminService.ReportMount:output_type -> everpage.v1.MountResponse
-	34,  // 105: everpage.v1.AdminService.ReleaseMount:output_type -> everpage.v1.MountResponse
-	34,  // 106: everpage.v1.AdminService.CheckMount:output_type -> everpage.v1.MountResponse
-	31,  // 107: everpage.v1.AdminService.WatchMount:output_type -> everpage.v1.MountStanding
-	36,  // 108: everpage.v1.AdminService.PutFreeSpace:output_type -> everpage.v1.PutFreeSpaceResponse
-	38,  // 109: everpage.v1.AdminService.GetFreeSpace:output_type -> everpage.v1.GetFreeSpaceResponse
-	58,  // 110: everpage.v1.AdminService.ReadTail:output_type -> everpage.v1.ReadTailResponse
-	60,  // 111: everpage.v1.AdminService.ReadWALFile:output_type -> everpage.v1.ReadWALFileResponse
-	54,  // 112: everpage.v1.AdminService.Check:output_type -> everpage.v1.CheckResponse
-	43,  // 113: everpage.v1.AdminService.Repair:output_type -> everpage.v1.RepairResponse
-	62,  // 114: everpage.v1.AdminService.SetNode:output_type -> everpage.v1.SetNodeResponse
-	64,  // 115: everpage.v1.AdminService.ListShards:output_type -> everpage.v1.ListShardsResponse
-	68,  // 116: everpage.v1.AdminService.MoveShard:output_type -> everpage.v1.MoveShardResponse
-	70,  // 117: everpage.v1.AdminService.SetCluster:output_type -> everpage.v1.SetClusterResponse
-	21,  // 118: everpage.v1.AdminService.ForgetServer:output_type -> everpage.v1.ForgetServerResponse
-	73,  // 119: everpage.v1.AdminService.ListChunks:output_type -> everpage.v1.ListChunksResponse
-	76,  // 120: everpage.v1.AdminService.MoveChunk:output_type -> everpage.v1.MoveChunkResponse
-	78,  // 121: everpage.v1.AdminService.MakeToken:output_type -> everpage.v1.MakeTokenResponse
-	80,  // 122: everpage.v1.AdminService.IssueCertificate:output_type -> everpage.v1.IssueCertificateResponse
-	80,  // 123: everpage.v1.AdminService.IssueEndpointCertificate:output_type -> everpage.v1.IssueCertificateResponse
-	100, // 124: everpage.v1.AdminService.ListAuthorities:output_type -> everpage.v1.ListAuthoritiesResponse
-	82,  // 125: everpage.v1.AdminService.ListCertificates:output_type -> everpage.v1.ListCertificatesResponse
-	85,  // 126: everpage.v1.AdminService.RevokeCertificate:output_type -> everpage.v1.RevokeCertificateResponse
-	87,  // 127: everpage.v1.AdminService.RotateSecrets:output_type -> everpage.v1.RotateSecretsResponse
-	49,  // 128: everpage.v1.AdminService.ReportProof:output_type -> everpage.v1.ReportProofResponse
-	1,   // 129: everpage.v1.AdminService.Activity:output_type -> everpage.v1.ActivityResponse
-	89,  // 130: everpage.v1.AdminService.ListNotable:output_type -> everpage.v1.ListNotableResponse
-	95,  // 131: everpage.v1.AdminService.ListWrites:output_type -> everpage.v1.ListWritesResponse
-	6,   // 132: everpage.v1.AdminService.AddSource:output_type -> everpage.v1.AttachResponse
-	112, // 133: everpage.v1.AdminService.ListSources:output_type -> everpage.v1.ListSourcesResponse
-	113, // 134: everpage.v1.AdminService.RemoveSource:output_type -> everpage.v1.RemoveSourceResponse
-	93,  // [93:135] is the sub-list for method output_type
-	51,  // [51:93] is the sub-list for method input_type
-	51,  // [51:51] is the sub-list for extension type_name
-	51,  // [51:51] is the sub-list for extension extendee
-	0,   // [0:51] is the sub-list for field type_name
+	103, // 6: everpage.v1.TakeOverRequest.claim:type_name -> everpage.v1.LockClaim
+	14,  // 7: everpage.v1.TakeOverOutcome.pending:type_name -> everpage.v1.PendingTakeOver
+	39,  // 8: everpage.v1.StatusResponse.nodes:type_name -> everpage.v1.NodeStatus
+	40,  // 9: everpage.v1.StatusResponse.follow:type_name -> everpage.v1.FollowStatus
+	24,  // 10: everpage.v1.StatusResponse.leases:type_name -> everpage.v1.LeaseStatus
+	104, // 11: everpage.v1.StatusResponse.primary:type_name -> everpage.v1.PrimaryStatus
+	27,  // 12: everpage.v1.LeaseStatus.mount:type_name -> everpage.v1.MountStatus
+	26,  // 13: everpage.v1.MountReport.usage:type_name -> everpage.v1.MountUsage
+	25,  // 14: everpage.v1.MountStatus.report:type_name -> everpage.v1.MountReport
+	25,  // 15: everpage.v1.ReportMountRequest.report:type_name -> everpage.v1.MountReport
+	29,  // 16: everpage.v1.ReportMountRequest.checkpoint:type_name -> everpage.v1.MountCheckpoint
+	31,  // 17: everpage.v1.WatchMountRequest.known:type_name -> everpage.v1.MountStanding
+	105, // 18: everpage.v1.NodeStatus.collecting:type_name -> everpage.v1.Collecting
+	106, // 19: everpage.v1.NodeStatus.budget:type_name -> everpage.v1.DiskBudget
+	107, // 20: everpage.v1.NodeStatus.health:type_name -> everpage.v1.NodeHealth
+	108, // 21: everpage.v1.NodeStatus.local_history:type_name -> everpage.v1.LocalHistory
+	109, // 22: everpage.v1.NodeStatus.page_reads:type_name -> everpage.v1.PageReads
+	41,  // 23: everpage.v1.FollowStatus.standby:type_name -> everpage.v1.StandbyStatus
+	14,  // 24: everpage.v1.FollowStatus.take_over:type_name -> everpage.v1.PendingTakeOver
+	15,  // 25: everpage.v1.FollowStatus.left_behind:type_name -> everpage.v1.LeftBehind
+	44,  // 26: everpage.v1.RepairResponse.relations:type_name -> everpage.v1.DamagedRelation
+	50,  // 27: everpage.v1.InfoResponse.branches:type_name -> everpage.v1.BranchInfo
+	47,  // 28: everpage.v1.InfoResponse.proof:type_name -> everpage.v1.Proof
+	47,  // 29: everpage.v1.ReportProofRequest.proof:type_name -> everpage.v1.Proof
+	52,  // 30: everpage.v1.BranchInfo.lost:type_name -> everpage.v1.LostCommit
+	44,  // 31: everpage.v1.BranchInfo.damaged:type_name -> everpage.v1.DamagedRelation
+	51,  // 32: everpage.v1.BranchInfo.restore_points:type_name -> everpage.v1.RestorePoint
+	101, // 33: everpage.v1.ReserveTimelineResponse.histories:type_name -> everpage.v1.ReserveTimelineResponse.HistoriesEntry
+	102, // 34: everpage.v1.ReserveTimelineResponse.planned:type_name -> everpage.v1.ReserveTimelineResponse.PlannedEntry
+	65,  // 35: everpage.v1.ListShardsResponse.shards:type_name -> everpage.v1.ShardInfo
+	66,  // 36: everpage.v1.ShardInfo.replicas:type_name -> everpage.v1.ShardReplica
+	110, // 37: everpage.v1.ListChunksRequest.rel:type_name -> everpage.v1.RelFork
+	72,  // 38: everpage.v1.ListChunksRequest.after:type_name -> everpage.v1.ChunkName
+	110, // 39: everpage.v1.ChunkName.rel:type_name -> everpage.v1.RelFork
+	74,  // 40: everpage.v1.ListChunksResponse.chunks:type_name -> everpage.v1.ChunkInfo
+	72,  // 41: everpage.v1.ChunkInfo.chunk:type_name -> everpage.v1.ChunkName
+	66,  // 42: everpage.v1.ChunkInfo.replicas:type_name -> everpage.v1.ShardReplica
+	72,  // 43: everpage.v1.MoveChunkRequest.chunk:type_name -> everpage.v1.ChunkName
+	83,  // 44: everpage.v1.ListCertificatesResponse.certificates:type_name -> everpage.v1.Certificate
+	91,  // 45: everpage.v1.ListNotableResponse.transactions:type_name -> everpage.v1.NotableTransaction
+	90,  // 46: everpage.v1.ListNotableResponse.gaps:type_name -> everpage.v1.LSNRange
+	92,  // 47: everpage.v1.NotableTransaction.files:type_name -> everpage.v1.NotableFile
+	93,  // 48: everpage.v1.NotableTransaction.messages:type_name -> everpage.v1.LogicalMessage
+	90,  // 49: everpage.v1.ListWritesResponse.gaps:type_name -> everpage.v1.LSNRange
+	96,  // 50: everpage.v1.ListWritesResponse.commits:type_name -> everpage.v1.CommitWrites
+	97,  // 51: everpage.v1.ListWritesResponse.buckets:type_name -> everpage.v1.WriteBucket
+	93,  // 52: everpage.v1.ListWritesResponse.messages:type_name -> everpage.v1.LogicalMessage
+	5,   // 53: everpage.v1.AdminService.Attach:input_type -> everpage.v1.AttachRequest
+	16,  // 54: everpage.v1.AdminService.Detach:input_type -> everpage.v1.DetachRequest
+	8,   // 55: everpage.v1.AdminService.AcceptServer:input_type -> everpage.v1.AcceptServerRequest
+	9,   // 56: everpage.v1.AdminService.TakeOver:input_type -> everpage.v1.TakeOverRequest
+	9,   // 57: everpage.v1.AdminService.CheckTakeOver:input_type -> everpage.v1.TakeOverRequest
+	11,  // 58: everpage.v1.AdminService.ConfirmTakeOver:input_type -> everpage.v1.ConfirmTakeOverRequest
+	12,  // 59: everpage.v1.AdminService.GiveBack:input_type -> everpage.v1.GiveBackRequest
+	111, // 60: everpage.v1.AdminService.WatchPrimary:input_type -> everpage.v1.WatchPrimaryRequest
+	112, // 61: everpage.v1.AdminService.HoldLock:input_type -> everpage.v1.HoldLockRequest
+	113, // 62: everpage.v1.AdminService.ReleaseLock:input_type -> everpage.v1.ReleaseLockRequest
+	114, // 63: everpage.v1.AdminService.AttachHolder:input_type -> everpage.v1.AttachHolderRequest
+	115, // 64: everpage.v1.AdminService.HandOver:input_type -> everpage.v1.HandOverRequest
+	116, // 65: everpage.v1.AdminService.OrderFailover:input_type -> everpage.v1.OrderFailoverRequest
+	117, // 66: everpage.v1.AdminService.MakePrimaryToken:input_type -> everpage.v1.MakePrimaryTokenRequest
+	118, // 67: everpage.v1.AdminService.RedeemPrimaryToken:input_type -> everpage.v1.RedeemPrimaryTokenRequest
+	17,  // 68: everpage.v1.AdminService.DropHistory:input_type -> everpage.v1.DropHistoryRequest
+	22,  // 69: everpage.v1.AdminService.Status:input_type -> everpage.v1.StatusRequest
+	45,  // 70: everpage.v1.AdminService.Info:input_type -> everpage.v1.InfoRequest
+	55,  // 71: everpage.v1.AdminService.ReserveTimeline:input_type -> everpage.v1.ReserveTimelineRequest
+	28,  // 72: everpage.v1.AdminService.ReportMount:input_type -> everpage.v1.ReportMountRequest
+	32,  // 73: everpage.v1.AdminService.ReleaseMount:input_type -> everpage.v1.ReleaseMountRequest
+	33,  // 74: everpage.v1.AdminService.CheckMount:input_type -> everpage.v1.CheckMountRequest
+	30,  // 75: everpage.v1.AdminService.WatchMount:input_type -> everpage.v1.WatchMountRequest
+	35,  // 76: everpage.v1.AdminService.PutFreeSpace:input_type -> everpage.v1.PutFreeSpaceRequest
+	37,  // 77: everpage.v1.AdminService.GetFreeSpace:input_type -> everpage.v1.GetFreeSpaceRequest
+	57,  // 78: everpage.v1.AdminService.ReadTail:input_type -> everpage.v1.ReadTailRequest
+	59,  // 79: everpage.v1.AdminService.ReadWALFile:input_type -> everpage.v1.ReadWALFileRequest
+	53,  // 80: everpage.v1.AdminService.Check:input_type -> everpage.v1.CheckRequest
+	42,  // 81: everpage.v1.AdminService.Repair:input_type -> everpage.v1.RepairRequest
+	61,  // 82: everpage.v1.AdminService.SetNode:input_type -> everpage.v1.SetNodeRequest
+	63,  // 83: everpage.v1.AdminService.ListShards:input_type -> everpage.v1.ListShardsRequest
+	67,  // 84: everpage.v1.AdminService.MoveShard:input_type -> everpage.v1.MoveShardRequest
+	69,  // 85: everpage.v1.AdminService.SetCluster:input_type -> everpage.v1.SetClusterRequest
+	20,  // 86: everpage.v1.AdminService.ForgetServer:input_type -> everpage.v1.ForgetServerRequest
+	71,  // 87: everpage.v1.AdminService.ListChunks:input_type -> everpage.v1.ListChunksRequest
+	75,  // 88: everpage.v1.AdminService.MoveChunk:input_type -> everpage.v1.MoveChunkRequest
+	77,  // 89: everpage.v1.AdminService.MakeToken:input_type -> everpage.v1.MakeTokenRequest
+	79,  // 90: everpage.v1.AdminService.IssueCertificate:input_type -> everpage.v1.IssueCertificateRequest
+	98,  // 91: everpage.v1.AdminService.IssueEndpointCertificate:input_type -> everpage.v1.IssueEndpointCertificateRequest
+	99,  // 92: everpage.v1.AdminService.ListAuthorities:input_type -> everpage.v1.ListAuthoritiesRequest
+	81,  // 93: everpage.v1.AdminService.ListCertificates:input_type -> everpage.v1.ListCertificatesRequest
+	84,  // 94: everpage.v1.AdminService.RevokeCertificate:input_type -> everpage.v1.RevokeCertificateRequest
+	86,  // 95: everpage.v1.AdminService.RotateSecrets:input_type -> everpage.v1.RotateSecretsRequest
+	48,  // 96: everpage.v1.AdminService.ReportProof:input_type -> everpage.v1.ReportProofRequest
+	0,   // 97: everpage.v1.AdminService.Activity:input_type -> everpage.v1.ActivityRequest
+	88,  // 98: everpage.v1.AdminService.ListNotable:input_type -> everpage.v1.ListNotableRequest
+	94,  // 99: everpage.v1.AdminService.ListWrites:input_type -> everpage.v1.ListWritesRequest
+	119, // 100: everpage.v1.AdminService.AddSource:input_type -> everpage.v1.AddSourceRequest
+	120, // 101: everpage.v1.AdminService.ListSources:input_type -> everpage.v1.ListSourcesRequest
+	121, // 102: everpage.v1.AdminService.RemoveSource:input_type -> everpage.v1.RemoveSourceRequest
+	6,   // 103: everpage.v1.AdminService.Attach:output_type -> everpage.v1.AttachResponse
+	19,  // 104: everpage.v1.AdminService.Detach:output_type -> everpage.v1.DetachResponse
+	6,   // 105: everpage.v1.AdminService.AcceptServer:output_type -> everpage.v1.AttachResponse
+	10,  // 106: everpage.v1.AdminService.TakeOver:output_type -> everpage.v1.TakeOverResponse
+	10,  // 107: everpage.v1.AdminService.CheckTakeOver:output_type -> everpage.v1.TakeOverResponse
+	13,  // 108: everpage.v1.AdminService.ConfirmTakeOver:output_type -> everpage.v1.TakeOverOutcome
+	13,  // 109: everpage.v1.AdminService.GiveBack:output_type -> everpage.v1.TakeOverOutcome
+	122, // 110: everpage.v1.AdminService.WatchPrimary:output_type -> everpage.v1.PrimaryView
+	123, // 111: everpage.v1.AdminService.HoldLock:output_type -> everpage.v1.HoldLockResponse
+	124, // 112: everpage.v1.AdminService.ReleaseLock:output_type -> everpage.v1.ReleaseLockResponse
+	125, // 113: everpage.v1.AdminService.AttachHolder:output_type -> everpage.v1.AttachHolderResponse
+	126, // 114: everpage.v1.AdminService.HandOver:output_type -> everpage.v1.HandOverResponse
+	127, // 115: everpage.v1.AdminService.OrderFailover:output_type -> everpage.v1.OrderFailoverResponse
+	78,  // 116: everpage.v1.AdminService.MakePrimaryToken:output_type -> everpage.v1.MakeTokenResponse
+	80,  // 117: everpage.v1.AdminService.RedeemPrimaryToken:output_type -> everpage.v1.IssueCertificateResponse
+	18,  // 118: everpage.v1.AdminService.DropHistory:output_type -> everpage.v1.DropHistoryResponse
+	23,  // 119: everpage.v1.AdminService.Status:output_type -> everpage.v1.StatusResponse
+	46,  // 120: everpage.v1.AdminService.Info:output_type -> everpage.v1.InfoResponse
+	56,  // 121: everpage.v1.AdminService.ReserveTimeline:output_type -> everpage.v1.ReserveTimelineResponse
+	34,  // 122: everpage.v1.AdminService.ReportMount:output_type -> everpage.v1.MountResponse
+	34,  // 123: everpage.v1.AdminService.ReleaseMount:output_type -> everpage.v1.MountResponse
+	34,  // 124: everpage.v1.AdminService.CheckMount:output_type -> everpage.v1.MountResponse
+	31,  // 125: everpage.v1.AdminService.WatchMount:output_type -> everpage.v1.MountStanding
+	36,  // 126: everpage.v1.AdminService.PutFreeSpace:output_type -> everpage.v1.PutFreeSpaceResponse
+	38,  // 127: everpage.v1.AdminService.GetFreeSpace:output_type -> everpage.v1.GetFreeSpaceResponse
+	58,  // 128: everpage.v1.AdminService.ReadTail:output_type -> everpage.v1.ReadTailResponse
+	60,  // 129: everpage.v1.AdminService.ReadWALFile:output_type -> everpage.v1.ReadWALFileResponse
+	54,  // 130: everpage.v1.AdminService.Check:output_type -> everpage.v1.CheckResponse
+	43,  // 131: everpage.v1.AdminService.Repair:output_type -> everpage.v1.RepairResponse
+	62,  // 132: everpage.v1.AdminService.SetNode:output_type -> everpage.v1.SetNodeResponse
+	64,  // 133: everpage.v1.AdminService.ListShards:output_type -> everpage.v1.ListShardsResponse
+	68,  // 134: everpage.v1.AdminService.MoveShard:output_type -> everpage.v1.MoveShardResponse
+	70,  // 135: everpage.v1.AdminService.SetCluster:output_type -> everpage.v1.SetClusterResponse
+	21,  // 136: everpage.v1.AdminService.ForgetServer:output_type -> everpage.v1.ForgetServerResponse
+	73,  // 137: everpage.v1.AdminService.ListChunks:output_type -> everpage.v1.ListChunksResponse
+	76,  // 138: everpage.v1.AdminService.MoveChunk:output_type -> everpage.v1.MoveChunkResponse
+	78,  // 139: everpage.v1.AdminService.MakeToken:output_type -> everpage.v1.MakeTokenResponse
+	80,  // 140: everpage.v1.AdminService.IssueCertificate:output_type -> everpage.v1.IssueCertificateResponse
+	80,  // 141: everpage.v1.AdminService.IssueEndpointCertificate:output_type -> everpage.v1.IssueCertificateResponse
+	100, // 142: everpage.v1.AdminService.ListAuthorities:output_type -> everpage.v1.ListAuthoritiesResponse
+	82,  // 143: everpage.v1.AdminService.ListCertificates:output_type -> everpage.v1.ListCertificatesResponse
+	85,  // 144: everpage.v1.AdminService.RevokeCertificate:output_type -> everpage.v1.RevokeCertificateResponse
+	87,  // 145: everpage.v1.AdminService.RotateSecrets:output_type -> everpage.v1.RotateSecretsResponse
+	49,  // 146: everpage.v1.AdminService.ReportProof:output_type -> everpage.v1.ReportProofResponse
+	1,   // 147: everpage.v1.AdminService.Activity:output_type -> everpage.v1.ActivityResponse
+	89,  // 148: everpage.v1.AdminService.ListNotable:output_type -> everpage.v1.ListNotableResponse
+	95,  // 149: everpage.v1.AdminService.ListWrites:output_type -> everpage.v1.ListWritesResponse
+	6,   // 150: everpage.v1.AdminService.AddSource:output_type -> everpage.v1.AttachResponse
+	128, // 151: everpage.v1.AdminService.ListSources:output_type -> everpage.v1.ListSourcesResponse
+	129, // 152: everpage.v1.AdminService.RemoveSource:output_type -> everpage.v1.RemoveSourceResponse
+	103, // [103:153] is the sub-list for method output_type
+	53,  // [53:103] is the sub-list for method input_type
+	53,  // [53:53] is the sub-list for extension type_name
+	53,  // [53:53] is the sub-list for extension extendee
+	0,   // [0:53] is the sub-list for field type_name
 }
 
 func init() { file_everpage_v1_admin_proto_init() }
@@ -8216,6 +8286,7 @@ func file_everpage_v1_admin_proto_init() {
 	if File_everpage_v1_admin_proto != nil {
 		return
 	}
+	file_everpage_v1_primary_proto_init()
 	file_everpage_v1_source_proto_init()
 	file_everpage_v1_types_proto_init()
 	file_everpage_v1_admin_proto_msgTypes[10].OneofWrappers = []any{}

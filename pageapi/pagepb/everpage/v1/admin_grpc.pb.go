@@ -25,6 +25,14 @@ const (
 	AdminService_CheckTakeOver_FullMethodName            = "/everpage.v1.AdminService/CheckTakeOver"
 	AdminService_ConfirmTakeOver_FullMethodName          = "/everpage.v1.AdminService/ConfirmTakeOver"
 	AdminService_GiveBack_FullMethodName                 = "/everpage.v1.AdminService/GiveBack"
+	AdminService_WatchPrimary_FullMethodName             = "/everpage.v1.AdminService/WatchPrimary"
+	AdminService_HoldLock_FullMethodName                 = "/everpage.v1.AdminService/HoldLock"
+	AdminService_ReleaseLock_FullMethodName              = "/everpage.v1.AdminService/ReleaseLock"
+	AdminService_AttachHolder_FullMethodName             = "/everpage.v1.AdminService/AttachHolder"
+	AdminService_HandOver_FullMethodName                 = "/everpage.v1.AdminService/HandOver"
+	AdminService_OrderFailover_FullMethodName            = "/everpage.v1.AdminService/OrderFailover"
+	AdminService_MakePrimaryToken_FullMethodName         = "/everpage.v1.AdminService/MakePrimaryToken"
+	AdminService_RedeemPrimaryToken_FullMethodName       = "/everpage.v1.AdminService/RedeemPrimaryToken"
 	AdminService_DropHistory_FullMethodName              = "/everpage.v1.AdminService/DropHistory"
 	AdminService_Status_FullMethodName                   = "/everpage.v1.AdminService/Status"
 	AdminService_Info_FullMethodName                     = "/everpage.v1.AdminService/Info"
@@ -81,6 +89,22 @@ type AdminServiceClient interface {
 	ConfirmTakeOver(ctx context.Context, in *ConfirmTakeOverRequest, opts ...grpc.CallOption) (*TakeOverOutcome, error)
 	// GiveBack lifts the fence of a take-over whose successor is not followed yet, and bars that successor.
 	GiveBack(ctx context.Context, in *GiveBackRequest, opts ...grpc.CallOption) (*TakeOverOutcome, error)
+	// WatchPrimary tells a copy of "everpage primary" what it needs for its next step.
+	WatchPrimary(ctx context.Context, in *WatchPrimaryRequest, opts ...grpc.CallOption) (*PrimaryView, error)
+	// HoldLock renews the primary lock, or acquires it without a take-over.
+	HoldLock(ctx context.Context, in *HoldLockRequest, opts ...grpc.CallOption) (*HoldLockResponse, error)
+	// ReleaseLock frees it, once the holder's server has exited.
+	ReleaseLock(ctx context.Context, in *ReleaseLockRequest, opts ...grpc.CallOption) (*ReleaseLockResponse, error)
+	// AttachHolder attaches the holder's server, at a creation and after a recovery.
+	AttachHolder(ctx context.Context, in *AttachHolderRequest, opts ...grpc.CallOption) (*AttachHolderResponse, error)
+	// HandOver lets the copies succeed the attached primary at its next clean shutdown.
+	HandOver(ctx context.Context, in *HandOverRequest, opts ...grpc.CallOption) (*HandOverResponse, error)
+	// OrderFailover has the copies carry out one take-over.
+	OrderFailover(ctx context.Context, in *OrderFailoverRequest, opts ...grpc.CallOption) (*OrderFailoverResponse, error)
+	// MakePrimaryToken creates a token that is listed and revoked like a certificate.
+	MakePrimaryToken(ctx context.Context, in *MakePrimaryTokenRequest, opts ...grpc.CallOption) (*MakeTokenResponse, error)
+	// RedeemPrimaryToken issues a short-lived certificate with the role primary, which is revoked with the token.
+	RedeemPrimaryToken(ctx context.Context, in *RedeemPrimaryTokenRequest, opts ...grpc.CallOption) (*IssueCertificateResponse, error)
 	// DropHistory marks a lineage and its descendants as deleted, or undoes that. The data is removed after a day.
 	DropHistory(ctx context.Context, in *DropHistoryRequest, opts ...grpc.CallOption) (*DropHistoryResponse, error)
 	Status(ctx context.Context, in *StatusRequest, opts ...grpc.CallOption) (*StatusResponse, error)
@@ -222,6 +246,86 @@ func (c *adminServiceClient) GiveBack(ctx context.Context, in *GiveBackRequest, 
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(TakeOverOutcome)
 	err := c.cc.Invoke(ctx, AdminService_GiveBack_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *adminServiceClient) WatchPrimary(ctx context.Context, in *WatchPrimaryRequest, opts ...grpc.CallOption) (*PrimaryView, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(PrimaryView)
+	err := c.cc.Invoke(ctx, AdminService_WatchPrimary_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *adminServiceClient) HoldLock(ctx context.Context, in *HoldLockRequest, opts ...grpc.CallOption) (*HoldLockResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(HoldLockResponse)
+	err := c.cc.Invoke(ctx, AdminService_HoldLock_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *adminServiceClient) ReleaseLock(ctx context.Context, in *ReleaseLockRequest, opts ...grpc.CallOption) (*ReleaseLockResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ReleaseLockResponse)
+	err := c.cc.Invoke(ctx, AdminService_ReleaseLock_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *adminServiceClient) AttachHolder(ctx context.Context, in *AttachHolderRequest, opts ...grpc.CallOption) (*AttachHolderResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(AttachHolderResponse)
+	err := c.cc.Invoke(ctx, AdminService_AttachHolder_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *adminServiceClient) HandOver(ctx context.Context, in *HandOverRequest, opts ...grpc.CallOption) (*HandOverResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(HandOverResponse)
+	err := c.cc.Invoke(ctx, AdminService_HandOver_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *adminServiceClient) OrderFailover(ctx context.Context, in *OrderFailoverRequest, opts ...grpc.CallOption) (*OrderFailoverResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(OrderFailoverResponse)
+	err := c.cc.Invoke(ctx, AdminService_OrderFailover_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *adminServiceClient) MakePrimaryToken(ctx context.Context, in *MakePrimaryTokenRequest, opts ...grpc.CallOption) (*MakeTokenResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(MakeTokenResponse)
+	err := c.cc.Invoke(ctx, AdminService_MakePrimaryToken_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *adminServiceClient) RedeemPrimaryToken(ctx context.Context, in *RedeemPrimaryTokenRequest, opts ...grpc.CallOption) (*IssueCertificateResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(IssueCertificateResponse)
+	err := c.cc.Invoke(ctx, AdminService_RedeemPrimaryToken_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -627,6 +731,22 @@ type AdminServiceServer interface {
 	ConfirmTakeOver(context.Context, *ConfirmTakeOverRequest) (*TakeOverOutcome, error)
 	// GiveBack lifts the fence of a take-over whose successor is not followed yet, and bars that successor.
 	GiveBack(context.Context, *GiveBackRequest) (*TakeOverOutcome, error)
+	// WatchPrimary tells a copy of "everpage primary" what it needs for its next step.
+	WatchPrimary(context.Context, *WatchPrimaryRequest) (*PrimaryView, error)
+	// HoldLock renews the primary lock, or acquires it without a take-over.
+	HoldLock(context.Context, *HoldLockRequest) (*HoldLockResponse, error)
+	// ReleaseLock frees it, once the holder's server has exited.
+	ReleaseLock(context.Context, *ReleaseLockRequest) (*ReleaseLockResponse, error)
+	// AttachHolder attaches the holder's server, at a creation and after a recovery.
+	AttachHolder(context.Context, *AttachHolderRequest) (*AttachHolderResponse, error)
+	// HandOver lets the copies succeed the attached primary at its next clean shutdown.
+	HandOver(context.Context, *HandOverRequest) (*HandOverResponse, error)
+	// OrderFailover has the copies carry out one take-over.
+	OrderFailover(context.Context, *OrderFailoverRequest) (*OrderFailoverResponse, error)
+	// MakePrimaryToken creates a token that is listed and revoked like a certificate.
+	MakePrimaryToken(context.Context, *MakePrimaryTokenRequest) (*MakeTokenResponse, error)
+	// RedeemPrimaryToken issues a short-lived certificate with the role primary, which is revoked with the token.
+	RedeemPrimaryToken(context.Context, *RedeemPrimaryTokenRequest) (*IssueCertificateResponse, error)
 	// DropHistory marks a lineage and its descendants as deleted, or undoes that. The data is removed after a day.
 	DropHistory(context.Context, *DropHistoryRequest) (*DropHistoryResponse, error)
 	Status(context.Context, *StatusRequest) (*StatusResponse, error)
@@ -724,6 +844,30 @@ func (UnimplementedAdminServiceServer) ConfirmTakeOver(context.Context, *Confirm
 }
 func (UnimplementedAdminServiceServer) GiveBack(context.Context, *GiveBackRequest) (*TakeOverOutcome, error) {
 	return nil, status.Error(codes.Unimplemented, "method GiveBack not implemented")
+}
+func (UnimplementedAdminServiceServer) WatchPrimary(context.Context, *WatchPrimaryRequest) (*PrimaryView, error) {
+	return nil, status.Error(codes.Unimplemented, "method WatchPrimary not implemented")
+}
+func (UnimplementedAdminServiceServer) HoldLock(context.Context, *HoldLockRequest) (*HoldLockResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method HoldLock not implemented")
+}
+func (UnimplementedAdminServiceServer) ReleaseLock(context.Context, *ReleaseLockRequest) (*ReleaseLockResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ReleaseLock not implemented")
+}
+func (UnimplementedAdminServiceServer) AttachHolder(context.Context, *AttachHolderRequest) (*AttachHolderResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method AttachHolder not implemented")
+}
+func (UnimplementedAdminServiceServer) HandOver(context.Context, *HandOverRequest) (*HandOverResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method HandOver not implemented")
+}
+func (UnimplementedAdminServiceServer) OrderFailover(context.Context, *OrderFailoverRequest) (*OrderFailoverResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method OrderFailover not implemented")
+}
+func (UnimplementedAdminServiceServer) MakePrimaryToken(context.Context, *MakePrimaryTokenRequest) (*MakeTokenResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method MakePrimaryToken not implemented")
+}
+func (UnimplementedAdminServiceServer) RedeemPrimaryToken(context.Context, *RedeemPrimaryTokenRequest) (*IssueCertificateResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method RedeemPrimaryToken not implemented")
 }
 func (UnimplementedAdminServiceServer) DropHistory(context.Context, *DropHistoryRequest) (*DropHistoryResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method DropHistory not implemented")
@@ -973,6 +1117,150 @@ func _AdminService_GiveBack_Handler(srv interface{}, ctx context.Context, dec fu
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(AdminServiceServer).GiveBack(ctx, req.(*GiveBackRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _AdminService_WatchPrimary_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(WatchPrimaryRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServiceServer).WatchPrimary(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: AdminService_WatchPrimary_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServiceServer).WatchPrimary(ctx, req.(*WatchPrimaryRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _AdminService_HoldLock_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(HoldLockRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServiceServer).HoldLock(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: AdminService_HoldLock_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServiceServer).HoldLock(ctx, req.(*HoldLockRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _AdminService_ReleaseLock_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ReleaseLockRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServiceServer).ReleaseLock(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: AdminService_ReleaseLock_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServiceServer).ReleaseLock(ctx, req.(*ReleaseLockRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _AdminService_AttachHolder_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(AttachHolderRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServiceServer).AttachHolder(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: AdminService_AttachHolder_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServiceServer).AttachHolder(ctx, req.(*AttachHolderRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _AdminService_HandOver_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(HandOverRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServiceServer).HandOver(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: AdminService_HandOver_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServiceServer).HandOver(ctx, req.(*HandOverRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _AdminService_OrderFailover_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(OrderFailoverRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServiceServer).OrderFailover(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: AdminService_OrderFailover_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServiceServer).OrderFailover(ctx, req.(*OrderFailoverRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _AdminService_MakePrimaryToken_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(MakePrimaryTokenRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServiceServer).MakePrimaryToken(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: AdminService_MakePrimaryToken_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServiceServer).MakePrimaryToken(ctx, req.(*MakePrimaryTokenRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _AdminService_RedeemPrimaryToken_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(RedeemPrimaryTokenRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServiceServer).RedeemPrimaryToken(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: AdminService_RedeemPrimaryToken_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServiceServer).RedeemPrimaryToken(ctx, req.(*RedeemPrimaryTokenRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -1609,6 +1897,38 @@ var AdminService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "GiveBack",
 			Handler:    _AdminService_GiveBack_Handler,
+		},
+		{
+			MethodName: "WatchPrimary",
+			Handler:    _AdminService_WatchPrimary_Handler,
+		},
+		{
+			MethodName: "HoldLock",
+			Handler:    _AdminService_HoldLock_Handler,
+		},
+		{
+			MethodName: "ReleaseLock",
+			Handler:    _AdminService_ReleaseLock_Handler,
+		},
+		{
+			MethodName: "AttachHolder",
+			Handler:    _AdminService_AttachHolder_Handler,
+		},
+		{
+			MethodName: "HandOver",
+			Handler:    _AdminService_HandOver_Handler,
+		},
+		{
+			MethodName: "OrderFailover",
+			Handler:    _AdminService_OrderFailover_Handler,
+		},
+		{
+			MethodName: "MakePrimaryToken",
+			Handler:    _AdminService_MakePrimaryToken_Handler,
+		},
+		{
+			MethodName: "RedeemPrimaryToken",
+			Handler:    _AdminService_RedeemPrimaryToken_Handler,
 		},
 		{
 			MethodName: "DropHistory",

@@ -25,7 +25,8 @@ type AddSourceRequest struct {
 	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
 	Conninfo      string                 `protobuf:"bytes,2,opt,name=conninfo,proto3" json:"conninfo,omitempty"` // as in AttachRequest
 	DryRun        bool                   `protobuf:"varint,3,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`
-	Kind          string                 `protobuf:"bytes,4,opt,name=kind,proto3" json:"kind,omitempty"` // as in AttachRequest
+	Kind          string                 `protobuf:"bytes,4,opt,name=kind,proto3" json:"kind,omitempty"`    // as in AttachRequest
+	Empty         bool                   `protobuf:"varint,5,opt,name=empty,proto3" json:"empty,omitempty"` // in place of conninfo: attach nothing, for "everpage primary --create"
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -86,6 +87,13 @@ func (x *AddSourceRequest) GetKind() string {
 		return x.Kind
 	}
 	return ""
+}
+
+func (x *AddSourceRequest) GetEmpty() bool {
+	if x != nil {
+		return x.Empty
+	}
+	return false
 }
 
 type ListSourcesRequest struct {
@@ -715,12 +723,13 @@ var File_everpage_v1_source_proto protoreflect.FileDescriptor
 
 const file_everpage_v1_source_proto_rawDesc = "" +
 	"\n" +
-	"\x18everpage/v1/source.proto\x12\veverpage.v1\"o\n" +
+	"\x18everpage/v1/source.proto\x12\veverpage.v1\"\x85\x01\n" +
 	"\x10AddSourceRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1a\n" +
 	"\bconninfo\x18\x02 \x01(\tR\bconninfo\x12\x17\n" +
 	"\adry_run\x18\x03 \x01(\bR\x06dryRun\x12\x12\n" +
-	"\x04kind\x18\x04 \x01(\tR\x04kind\"c\n" +
+	"\x04kind\x18\x04 \x01(\tR\x04kind\x12\x14\n" +
+	"\x05empty\x18\x05 \x01(\bR\x05empty\"c\n" +
 	"\x12ListSourcesRequest\x12.\n" +
 	"\x13unless_sole_default\x18\x01 \x01(\bR\x11unlessSoleDefault\x12\x1d\n" +
 	"\n" +

@@ -1,4 +1,4 @@
-package main
+package takeover
 
 import (
 	"context"
@@ -17,28 +17,24 @@ const freeSpaceWait = 500 * time.Millisecond
 
 const freeSpaceRemedy = `"vacuumdb --all --disable-page-skipping" finds it again, by reading all pages`
 
-// carryFreeSpace gives the successor of a primary the free space maps that the nodes have of it. It never fails.
-func (r *restore) carryFreeSpace(ctx context.Context, src *pageapi.Snapshot, tree *datadir.Tree) {
-	if !r.inPlace {
-		return
-	}
-	packed, err := r.fetchFreeSpace(ctx, src, tree)
+// CarryFreeSpace gives a successor the free space maps that the nodes have of its predecessor, and notes in the tree what
+// was corrupt or too large. latest says that it has no target. If there are none that suit it, the result says why.
+func CarryFreeSpace(ctx context.Context, pages *pageapi.Client, src *pageapi.Snapshot, tree *datadir.Tree, latest bool) (absent string) {
+	packed, err := fetchFreeSpace(ctx, pages, src, tree, latest)
 	if err != nil {
-		if r.disk > 0 { // other restores seldom follow a primary that sends its maps
-			tree.Notes = append(tree.Notes, lostFreeSpaceNote(err))
-		}
-		return
+		return lostFreeSpaceNote(err)
 	}
 	maps, omitted, err := freespace.Unpack(packed)
 	if err != nil {
 		tree.Notes = append(tree.Notes, lostFreeSpaceNote(err))
-		return
+		return ""
 	}
 	maps.AddTo(tree)
 	if omitted > 0 {
 		tree.Notes = append(tree.Notes, fmt.Sprintf("the free space maps were too large to be carried over in full, "+
 			"so tables may not reuse %s of their free space; %s", values.Size(omitted), freeSpaceRemedy))
 	}
+	return ""
 }
 
 func lostFreeSpaceNote(reason error) string {
@@ -47,8 +43,8 @@ func lostFreeSpaceNote(reason error) string {
 }
 
 // fetchFreeSpace returns the packed maps that suit a tree, or the reason why there are none.
-func (r *restore) fetchFreeSpace(ctx context.Context, src *pageapi.Snapshot, tree *datadir.Tree) ([]byte, error) {
-	if !r.purpose.Latest { // before a large DELETE, the first insert would try every page that it has freed
+func fetchFreeSpace(ctx context.Context, pages *pageapi.Client, src *pageapi.Snapshot, tree *datadir.Tree, latest bool) ([]byte, error) {
+	if !latest { // before a large DELETE, the first insert would try every page that it has freed
 		return nil, errors.New("they may be newer than the target")
 	}
 	if len(tree.Damaged) > 0 || tree.Salvage != nil {
@@ -61,7 +57,7 @@ func (r *restore) fetchFreeSpace(ctx context.Context, src *pageapi.Snapshot, tre
 	ctx, cancel := context.WithTimeout(ctx, freeSpaceWait)
 	defer cancel()
 	key := pageapi.FreeSpaceKey{SystemID: cluster.Control.SystemID, Timeline: cluster.Control.Copy.Timeline}
-	packed, err := r.client.GetFreeSpace(ctx, key)
+	packed, err := pages.GetFreeSpace(ctx, key)
 	if err != nil {
 		return nil, err
 	}

@@ -1,0 +1,172 @@
+package command
+
+import (
+	"strconv"
+	"strings"
+	"time"
+
+	"everpage/wal/pg"
+)
+
+// This file has the state and the commands of "everpage primary". They require fsm.PrimaryFormat. A copy is one process of
+// that command, and a directory is known by the ID of the take-over that has created it.
+
+// Primary is what a source knows of the copies. No root records it, so a recovery from the object store forgets it.
+type Primary struct {
+	Lock     Lock   `json:",omitzero"`
+	Released string `json:",omitempty"` // the last Lock.Tenure that was given up; a delayed renewal must not revive it
+	// Shutdown is the checkpoint with which the last holder has stopped the primary, or 0. No server has started since.
+	Shutdown pg.LSN  `json:",omitempty"`
+	Spares   []Spare `json:",omitempty"`
+
+	// Quorum is the one that the holder must set. It is empty if it is unknown.
+	Quorum Quorum `json:",omitempty"`
+	// Former are the quorums that may have commits which Quorum lacks.
+	Former []Quorum `json:",omitempty"`
+
+	Seeds    []uint64 `json:",omitempty"` // the system identifiers of the attempts to create the database
+	HandOver HandOver `json:",omitzero"`
+	Order    Order    `json:",omitzero"`
+	Pending  Failover `json:",omitzero"` // goes with a pending take-over that is unattended
+	Last     Failover `json:",omitzero"`
+	Server   string   `json:",omitempty"` // PrimaryCopy.Name of the last holder whose server the nodes have followed
+}
+
+// PrimaryCopy describes a copy.
+type PrimaryCopy struct {
+	Name    string // its machine and directory, for display
+	Address string // of its server
+}
+
+// Lock is the primary lock. It is free if Tenure is empty.
+type Lock struct {
+	PrimaryCopy
+	Tenure    string // random, and new for each acquisition
+	Directory string // empty while the database is being created
+	Period    time.Duration
+	Renewed   uint64 // index of the last renewal
+}
+
+// Claim asks for the lock.
+type Claim struct {
+	PrimaryCopy
+	Tenure string
+	Period time.Duration
+	// Expired is a Lock.Renewed that the proposing node has seen unchanged for the lock's period, or 0.
+	Expired uint64 `json:",omitempty"`
+}
+
+// Spare is a copy that waits for the lock.
+type Spare struct {
+	PrimaryCopy
+	Problem    string `json:",omitempty"` // why it could not take over
+	ReportedUS int64  // µs since 1970
+}
+
+// Quorum lists the nodes for a majority of which commits wait, by name.
+type Quorum []Member
+
+// Member is a node of a quorum. A node that replaces it under the same name has another ID.
+type Member struct{ ID, Name string }
+
+// Majority returns the number of members that a commit waits for.
+func (q Quorum) Majority() int { return len(q)/2 + 1 }
+
+// Setting returns the value of synchronous_standby_names, or "" for an unknown quorum.
+func (q Quorum) Setting() string {
+	if len(q) == 0 {
+		return ""
+	}
+	var names []string
+	for _, m := range q {
+		names = append(names, `"`+strings.ReplaceAll(m.Name, `"`, `""`)+`"`)
+	}
+	return "ANY " + strconv.Itoa(q.Majority()) + " (" + strings.Join(names, ", ") + ")"
+}
+
+// HandOver identifies the server that an administrator has allowed the copies to succeed.
+type HandOver struct {
+	SystemIdentifier uint64
+	Timeline         pg.TimelineID
+}
+
+// Order is an administrator's demand for one take-over.
+type Order struct {
+	ID     string   // random; empty: there is none
+	Force  bool     `json:",omitempty"` // it accepts the loss of commits
+	Target Position `json:",omitzero"`  // implies Force; zero: the end of the WAL
+}
+
+// Failover describes an unattended take-over.
+type Failover struct {
+	From, To string // PrimaryCopy.Name; From is empty if no copy has run the old primary
+	BeganUS  int64  // µs since 1970
+	Planned  bool   `json:",omitempty"` // the old primary was shut down
+	Order    string `json:",omitempty"` // the ID of the one that it carries out
+	Quorum   Quorum `json:",omitempty"` // of the successor
+}
+
+// HoldLock renews the lock, or acquires it without a take-over. Its result is a LockStanding.
+type HoldLock struct {
+	Claim
+	Directory string `json:",omitempty"`
+	// Shutdown is the directory's checkpoint if its server is to be started again. Otherwise that is still running.
+	Shutdown pg.LSN `json:",omitempty"`
+	// Seed, in place of a Directory, is the system identifier of a database that is being created.
+	Seed uint64 `json:",omitempty"`
+}
+
+// LockStanding is the answer to HoldLock.
+type LockStanding string
+
+// The standings of a copy.
+const (
+	LockHeld     LockStanding = "held"
+	LockWithheld LockStanding = "withheld" // its server must not answer, but may be confirmed later
+	LockLost     LockStanding = "lost"     // its directory will never be the primary again
+)
+
+// ReleaseLock frees the lock once the holder's server has exited, and revokes its take-over if that is still pending.
+type ReleaseLock struct {
+	Tenure   string
+	Shutdown pg.LSN `json:",omitempty"` // the checkpoint of a clean shutdown
+}
+
+// PutSpare records a spare, and forgets those that have not reported since a time. With Leave, it forgets that one too.
+type PutSpare struct {
+	Spare
+	SinceUS int64
+	Leave   bool `json:",omitempty"`
+}
+
+// ChangeQuorum begins a change of the quorum of the primary on a timeline.
+type ChangeQuorum struct {
+	Timeline pg.TimelineID
+	Quorum   Quorum
+}
+
+// SettleQuorum ends it, once the new quorum has all commits of the former ones.
+type SettleQuorum struct {
+	Timeline pg.TimelineID
+	Quorum   Quorum
+	Former   int // their number when that was checked
+}
+
+// SetHandOver allows the copies to succeed the followed server, or withdraws that.
+type SetHandOver struct {
+	Cancel bool `json:",omitempty"`
+}
+
+// SetOrder replaces the order, and revokes an unattended take-over that is pending. An empty order cancels it.
+type SetOrder struct {
+	Order
+	Epoch uint64 // TakeOvers.Epoch when it was given, so that a repeated proposal does not repeat the take-over
+}
+
+func (*HoldLock) kind() Kind     { return kindHoldLock }
+func (*ReleaseLock) kind() Kind  { return kindReleaseLock }
+func (*PutSpare) kind() Kind     { return kindPutSpare }
+func (*ChangeQuorum) kind() Kind { return kindChangeQuorum }
+func (*SettleQuorum) kind() Kind { return kindSettleQuorum }
+func (*SetHandOver) kind() Kind  { return kindSetHandOver }
+func (*SetOrder) kind() Kind     { return kindSetOrder }

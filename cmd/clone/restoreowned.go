@@ -1,0 +1,85 @@
+package clone
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"syscall"
+)
+
+// This file serves a command that has a home to itself, and runs the servers on its mounted restores.
+
+// KillServers ends the processes of PostgreSQL that use the restore at a directory.
+func (h Home) KillServers(ctx context.Context, dir string) error {
+	c, err := h.Get(restoreName(dir))
+	if err != nil { // then it is not mounted
+		return nil
+	}
+	return c.killServers(ctx)
+}
+
+// EndMounts unmounts all restores without giving them up. No supervisor or server may be running.
+func (h Home) EndMounts(ctx context.Context) error {
+	names, err := h.names()
+	if err != nil {
+		return err
+	}
+	for _, name := range names {
+		c, err := h.Get(name)
+		if err != nil { // it was never mounted
+			continue
+		}
+		p, _ := h.getProcesses(name) // only a power loss damages the file, and no process outlives that
+		if p.Mount.alive() {
+			if err := p.Mount.end(ctx, unmountPatience, syscall.SIGTERM); err != nil {
+				return err
+			}
+		}
+		if err := c.clearRestore(ctx); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// Abandon gives up the restore at a directory, or removes what an interrupted MountRestore has left in the home.
+func (c *Client) Abandon(ctx context.Context, dir string) error {
+	name := restoreName(dir)
+	if _, err := c.home.Get(name); err != nil {
+		return os.RemoveAll(c.home.dir(name))
+	}
+	_, err := c.Unmount(ctx, name, true)
+	return err
+}
+
+// CheckMounting fails if this machine cannot mount.
+func (c *Client) CheckMounting() error {
+	if err := canMount(); err != nil {
+		return fmt.Errorf("cannot mount on this machine: %w", err)
+	}
+	return nil
+}
+
+// MissingLibraries returns those entries of shared_preload_libraries that the server in a directory lacks.
+func MissingLibraries(list, bin string) (missing []string, _ error) {
+	for name := range strings.SplitSeq(list, ",") {
+		name = strings.Trim(strings.TrimSpace(name), `"`)
+		if name == "" {
+			continue
+		}
+		path := strings.TrimSuffix(name, ".so") + ".so"
+		if !filepath.IsAbs(path) {
+			dir, err := libraryDir(bin)
+			if err != nil {
+				return nil, err
+			}
+			path = filepath.Join(dir, strings.TrimPrefix(path, "$libdir/"))
+		}
+		if _, err := os.Stat(path); err != nil {
+			missing = append(missing, name)
+		}
+	}
+	return missing, nil
+}

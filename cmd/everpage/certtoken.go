@@ -1,0 +1,41 @@
+package main
+
+import (
+	"cmp"
+	"context"
+
+	"github.com/spf13/cobra"
+
+	"everpage/pageapi"
+	pb "everpage/pageapi/pagepb/everpage/v1"
+)
+
+func newCertToken(g *globals) *cobra.Command {
+	var source string
+	c := &cobra.Command{
+		Use:   "token NAME",
+		Short: `Create a token for the machines of "everpage primary"`,
+		Long: `Create a token with which "everpage primary --token-file" gets a certificate, and renews it. Any
+number of machines can use the token, until "everpage cert revoke NAME" ends it with all its
+certificates.
+
+These have the role primary: they can read all data of one source, and run and replace its primary,
+but cannot delete its history or its backup. A source that does not exist is created.`,
+		Example: `  everpage cert token db > token
+  everpage cert token billing-db --source billing > token`,
+		Args: cobra.ExactArgs(1),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			req := &pb.MakePrimaryTokenRequest{Name: args[0], Source: cmp.Or(source, pageapi.DefaultSource)}
+			return g.withAdmin(cmd.Context(), func(ctx context.Context, admin pb.AdminServiceClient) error {
+				t, err := admin.MakePrimaryToken(ctx, req)
+				if err != nil {
+					return err
+				}
+				return g.printf(cmd.OutOrStdout(), map[string]string{"token": t.Token, "source": req.Source}, "%s\n", t.Token)
+			})
+		},
+	}
+	c.Flags().StringVar(&source, "source", "", "`name` of the source whose primary the machines run (default: the source named default)")
+	commandLineOnly(c.Flags(), "source")
+	return c
+}

@@ -1,0 +1,156 @@
+package main
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"everpage/cmd/target"
+	"everpage/pageapi"
+	pb "everpage/pageapi/pagepb/everpage/v1"
+	"everpage/wal/retry"
+)
+
+// This file has an administrator's commands for "everpage primary".
+
+func newHistoryHandOver(g *globals) *cobra.Command {
+	req := &pb.HandOverRequest{}
+	c := &cobra.Command{
+		Use:   "hand-over",
+		Short: `Let "everpage primary" succeed the attached primary`,
+		Long: `Let a waiting "everpage primary" take over from the attached server at its next clean shutdown,
+even if that is part of a restart. Then keep the old server stopped: the nodes no longer acknowledge
+it, but it would accept asynchronous commits.
+
+The successor has the configuration that the nodes have captured last. Its pg_hba.conf must admit
+the nodes. Replication slots, statistics and the rows of unlogged tables are lost.`,
+		Example: `  everpage history hand-over
+  everpage history hand-over --cancel`,
+		Args: cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			return g.withAdmin(cmd.Context(), func(ctx context.Context, admin pb.AdminServiceClient) error {
+				if _, err := admin.HandOver(ctx, req); err != nil {
+					return err
+				}
+				text := `"everpage primary" takes over at the primary's next clean shutdown; keep that server stopped then`
+				if req.Cancel {
+					text = `"everpage primary" will not take over`
+				}
+				return g.printf(cmd.OutOrStdout(), map[string]bool{"handed_over": !req.Cancel}, "%s\n", text)
+			})
+		},
+	}
+	c.Flags().BoolVar(&req.Cancel, "cancel", false, "withdraw the permission")
+	commandLineOnly(c.Flags(), "cancel")
+	return c
+}
+
+type failOver struct {
+	g             *globals
+	at            targetFlags
+	force, cancel bool
+}
+
+func newHistoryFailOver(g *globals) *cobra.Command {
+	f := &failOver{g: g}
+	c := &cobra.Command{
+		Use:   "fail-over [--force | --lsn L | --time T | --xid X | --name N]",
+		Short: `Make "everpage primary" take over once, or go back to a target`,
+		Long: `Order one take-over of "everpage primary", and wait for it. The running server is shut down, and a
+spare or its own machine continues in a new directory.
+
+--force overrides a refusal that "everpage doctor" reports, and accepts what that says may be lost.
+The old directory is deleted. With a recovery target, the database is set back to that point; later
+changes remain readable on the old lineage.
+
+The order stays in force if this command is interrupted, until it is carried out or canceled.`,
+		Example: `  everpage history fail-over
+  everpage history fail-over --xid 4711 --before
+  everpage history fail-over --cancel`,
+		Args: cobra.NoArgs,
+		RunE: g.connected(func(cmd *cobra.Command, _ []string, client *pageapi.Client) error {
+			if f.cancel && (f.force || f.at.HasPoint()) {
+				return usageError{errors.New("--cancel cannot be used with --force or a recovery target")}
+			}
+			return f.run(cmd.Context(), cmd.OutOrStdout(), client)
+		}),
+	}
+	f.at.allFlags(c.Flags())
+	c.Flags().BoolVar(&f.force, "force", false, "take over although confirmed commits or pages may be lost")
+	c.Flags().BoolVar(&f.cancel, "cancel", false, "withdraw an order that was not carried out")
+	commandLineOnly(c.Flags(), "force", "cancel", "lsn", "time", "xid", "name", "before", "branch")
+	return c
+}
+
+func (f *failOver) run(ctx context.Context, w io.Writer, client *pageapi.Client) error {
+	if f.cancel {
+		if err := f.send(ctx, client, nil); err != nil {
+			return err
+		}
+		return f.g.printf(w, map[string]bool{"canceled": true}, "no failover is ordered\n")
+	}
+	order := &pb.FailoverOrder{Id: rand.Text(), Force: f.force}
+	asked, err := f.at.Parse()
+	if err != nil {
+		return err
+	}
+	if asked != (pageapi.Target{}) {
+		point, err := f.g.resolve(ctx, f.g.targets(client, "fail-over"), f.at.Spec)
+		if err != nil {
+			return err
+		}
+		release, err := target.Pin(ctx, client, point.Position())
+		if err != nil {
+			return err
+		}
+		defer release()
+		order.Branch, order.Lsn = point.Branch, uint64(point.LSN)
+	}
+	if err := f.send(ctx, client, order); err != nil {
+		return err
+	}
+	done, err := f.await(ctx, client, order.Id)
+	if err != nil {
+		return fmt.Errorf("%w; the order stands until it is carried out, or until: everpage history fail-over --cancel", ended(ctx, err))
+	}
+	if done.CarriedOut != order.Id {
+		return errors.New(`the order was canceled or replaced, or another failover has followed it; see "everpage status"`)
+	}
+	holder := done.Holder.GetName()
+	return f.g.printf(w, map[string]string{"holder": holder}, "the primary runs on %s\n", holder)
+}
+
+func (f *failOver) send(ctx context.Context, client *pageapi.Client, order *pb.FailoverOrder) error {
+	ctx, cancel := context.WithTimeout(ctx, f.g.timeout)
+	defer cancel()
+	admin, address, err := client.Admin(ctx)
+	if err != nil {
+		return err
+	}
+	_, err = admin.OrderFailover(ctx, &pb.OrderFailoverRequest{Order: order})
+	return pageapi.CallError(address, err)
+}
+
+// await returns the view once an order has ended. It says once if that takes long.
+func (f *failOver) await(ctx context.Context, client *pageapi.Client, id string) (*pb.PrimaryView, error) {
+	slow := time.Now().Add(f.g.timeout)
+	for {
+		if err := retry.Sleep(ctx, 100*time.Millisecond); err != nil {
+			return nil, err
+		}
+		view, err := client.WatchPrimary(ctx, &pb.WatchPrimaryRequest{})
+		if err == nil && view.Order.GetId() != id {
+			return view, nil
+		}
+		if !slow.IsZero() && time.Now().After(slow) && !f.g.quiet {
+			fmt.Fprintln(os.Stderr, f.g.hint(`still waiting for a copy of "everpage primary"; "everpage doctor" may say why`))
+			slow = time.Time{}
+		}
+	}
+}

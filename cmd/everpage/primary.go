@@ -1,0 +1,190 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"everpage/cluster/fsm"
+	"everpage/cluster/pki"
+	"everpage/cmd/clone"
+	"everpage/cmd/everpage/internal/backups"
+	"everpage/cmd/internal/hint"
+	"everpage/cmd/internal/values"
+	"everpage/cmd/primary"
+	"everpage/cmd/primary/machine"
+	"everpage/pageapi"
+	pb "everpage/pageapi/pagepb/everpage/v1"
+	"everpage/wal/stream"
+)
+
+type primaryCommand struct {
+	g         *globals
+	machine   machine.Config
+	create    bool
+	period    time.Duration
+	account   string
+	tokenFile string
+}
+
+func newPrimary(g *globals) *cobra.Command {
+	p := &primaryCommand{g: g, period: primary.DefaultPeriod}
+	c := &cobra.Command{
+		Use:   "primary DIR --disk SIZE --advertise HOST:PORT [-- OPTION...]",
+		Short: "Run a database on the nodes' pages, or stand by to take it over",
+		Long: `Run a stock PostgreSQL primary whose pages are on the nodes, in the foreground. DIR holds at most
+--disk of it, however large the database is. The same command on another machine is a spare: it
+waits with an empty directory, and takes over when the primary stops or its machine falls silent.
+Commits wait for a majority of the nodes, so no confirmed commit is lost.
+
+With --create, a source without a database gets an empty one. The role postgres gets the password of
+--password-file, or else a new one in DIR/password. An existing primary is succeeded only after
+"everpage history hand-over". The nodes need an object store.
+
+The command prints a URL with which clients find the primary. Options after -- go to postgres. It
+sets synchronous_standby_names itself. On SIGTERM it shuts the server down, and a spare gets its
+settings, replication slots and statistics. After a crash those slots, the statistics, unlogged rows
+and asynchronous commits may be lost. While no majority of the nodes confirms this machine as the
+primary, its server is paused.
+
+DIR must be empty or absent at first. DIR/data is the data directory; do not start or stop a server
+there yourself. As root, the command runs the server as postgres.`,
+		Example: `  everpage primary /var/lib/everpage-primary --disk 20GB --create --advertise db1:5432
+  everpage primary /var/lib/everpage-primary --disk 20GB --advertise db2:5432 --token-file token
+  everpage primary /srv/db --disk 1GB --advertise 127.0.0.1:5433 -- -c shared_buffers=1GB`,
+		Args: func(cmd *cobra.Command, args []string) error {
+			if at := cmd.ArgsLenAtDash(); at >= 0 {
+				args = args[:at]
+			}
+			return cobra.ExactArgs(1)(cmd, args)
+		},
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if err := p.check(args[0], args[1:]); err != nil {
+				return usageError{err}
+			}
+			return p.run(cmd.Context(), cmd.OutOrStdout(), cmd.ErrOrStderr())
+		},
+	}
+	f := c.Flags()
+	values.SizeVar(f, &p.machine.Disk, "disk", "`size` that the data directory stays within")
+	f.StringVar(&p.machine.Address, "advertise", "", "`host:port` at which the nodes and the clients reach this machine's server")
+	f.BoolVar(&p.create, "create", false, "create an empty database if the source has none")
+	f.StringVar(&p.machine.PasswordFile, "password-file", "", "with --create: `file` with the password of the role postgres")
+	f.StringVar(&p.tokenFile, "token-file", "", "`file` with the line of \"everpage cert token\", in place of --tls-cert")
+	values.SpanVar(f, &p.period, "failover-after", "`duration` of silence after which a spare takes over from this machine")
+	f.StringVar(&p.machine.Bin, "pg-bin", "", "`directory` of PostgreSQL's executables (default: as installed; the newest for --create)")
+	f.StringVar(&p.account, "user", "", "`account` that runs the server, if root runs the command (default: postgres)")
+	// A node on the same machine has settings with the first two names.
+	commandLineOnly(f, "advertise", "token-file", "create", "disk", "password-file")
+	return c
+}
+
+func (p *primaryCommand) check(dir string, options []string) (err error) {
+	c := &p.machine
+	switch {
+	case c.Disk == 0 || c.Address == "":
+		return errors.New("--disk and --advertise are required")
+	case c.Disk < machine.LeastDisk:
+		return fmt.Errorf("--disk must be at least %dMB", machine.LeastDisk>>20)
+	case p.period < pageapi.MinLockPeriod || p.period > pageapi.MaxLockPeriod:
+		return fmt.Errorf("--failover-after must be between %s and %s", pageapi.MinLockPeriod, pageapi.MaxLockPeriod)
+	case c.PasswordFile != "" && !p.create:
+		return errors.New("--password-file requires --create")
+	case p.tokenFile != "" && (p.g.typed["tls-cert"] || p.g.access.Insecure):
+		return errors.New("--token-file cannot be used with --tls-cert or --insecure")
+	case p.account != "" && os.Geteuid() != 0:
+		return errors.New("--user requires root")
+	}
+	c.Address, err = stream.ParseAddress(c.Address)
+	if err != nil {
+		return fmt.Errorf("--advertise: %w", err)
+	}
+	if c.PasswordFile != "" {
+		if _, err := stream.ReadPassword(c.PasswordFile); err != nil {
+			return fmt.Errorf("--password-file: %w", err)
+		}
+	}
+	c.Account, err = clone.AccountOf(p.account)
+	if err != nil {
+		return err
+	}
+	c.Dir, err = realPath(dir)
+	if err != nil {
+		return err
+	}
+	c.Options = options
+	return machine.CheckOptions(options)
+}
+
+func (p *primaryCommand) run(ctx context.Context, stdout, stderr io.Writer) (err error) {
+	g := p.g
+	g.others = nil
+	log := hint.Logger(slog.New(slog.NewTextHandler(stderr, nil)), g.source)
+	m, err := p.openMachine(ctx, stderr, log)
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, m.Close(context.WithoutCancel(ctx))) }()
+	notifyReady()
+
+	if p.tokenFile != "" {
+		enrollment := &primary.Enrollment{TokenFile: p.tokenFile, CertificateFile: g.access.TLS.Certificate, Servers: m.Servers, Log: log}
+		if err := enrollment.Begin(ctx); err != nil {
+			return fmt.Errorf("--token-file: %w", err)
+		}
+		renewing, stop := context.WithCancel(ctx)
+		var renewal sync.WaitGroup
+		renewal.Go(func() { enrollment.Run(renewing) })
+		defer renewal.Wait()
+		defer stop()
+	} else if p.create && g.source != "" && !m.HasHeldDatabase() {
+		if err := p.addSource(ctx); err != nil {
+			return err
+		}
+	}
+	host, _ := os.Hostname() // for display only
+	return primary.Run(ctx, primary.Options{
+		Name: host + ":" + m.Dir, Address: m.Address, Period: p.period, Create: p.create, Connect: g.client, Machine: m, Log: log,
+		Announce: func(a primary.Announcement) { _ = g.printf(stdout, a, "%s: %s\n", a.Role, a.URL) }, // the database matters more than its output
+	})
+}
+
+func (p *primaryCommand) openMachine(ctx context.Context, output io.Writer, log *slog.Logger) (_ *machine.Machine, err error) {
+	g, c := p.g, p.machine
+	if p.tokenFile != "" {
+		g.access.TLS = pki.Files{Certificate: filepath.Join(c.Dir, machine.CertificateFile)}
+	}
+	c.Program, err = os.Executable()
+	if err != nil {
+		return nil, err
+	}
+	for address := range strings.SplitSeq(g.server, ",") {
+		c.Servers = append(c.Servers, strings.TrimSpace(address))
+	}
+	c.Access, c.Output, c.Log = g.access, output, log
+	c.Upload = func(ctx context.Context, pages *pageapi.Client) error {
+		_, err := backups.Upload(ctx, pages, fsm.Following, g.timeout, false)
+		return err
+	}
+	return machine.Open(ctx, c)
+}
+
+// addSource creates the source that --source names, unless it exists. With a token, its maker has done that.
+func (p *primaryCommand) addSource(ctx context.Context) error {
+	if err := awaitNode(ctx, p.g); err != nil {
+		return err
+	}
+	return p.g.ofCluster().withAdmin(ctx, func(ctx context.Context, admin pb.AdminServiceClient) error {
+		_, err := admin.AddSource(ctx, &pb.AddSourceRequest{Name: p.g.source, Empty: true})
+		return err
+	})
+}

@@ -1,0 +1,26 @@
+package metrics
+
+import (
+	"everpage/cmd/node/internal/rpc"
+	pb "everpage/pageapi/pagepb/everpage/v1"
+)
+
+// copies adds the series of "everpage primary".
+func (s *scrape) copies(services *rpc.Services) {
+	st := services.PrimaryStatus(services.Parts().Cluster.State())
+	if st.GetView().GetPhase() != pb.PrimaryView_PHASE_MANAGED {
+		return
+	}
+	ready := 0
+	for _, spare := range st.View.Spares {
+		if spare.Problem == "" {
+			ready++
+		}
+	}
+	s.flag("everpage_primary_lock_held", st.View.Holder != nil)
+	s.gauge("everpage_primary_spares", float64(ready))
+	s.flag("everpage_primary_failover_refused", st.View.Refusal != "")
+	if st.Last != nil {
+		s.gauge("everpage_primary_failover_time_seconds", float64(st.Last.BeganUs)/1e6)
+	}
+}

@@ -1,0 +1,8 @@
+//go:build !linux
+
+package machine
+
+import "syscall"
+
+// The package compiles on other systems so that the command line does.
+func childAttributes() *syscall.SysProcAttr { return &syscall.SysProcAttr{} }

@@ -1,0 +1,237 @@
+package machine
+
+import (
+	"bytes"
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"time"
+
+	"everpage/cmd/attachwait"
+	"everpage/cmd/clone"
+	"everpage/cmd/internal/session"
+	"everpage/cmd/primary"
+	"everpage/pageapi"
+	"everpage/pageapi/datadir"
+	"everpage/pageapi/overlay"
+	pb "everpage/pageapi/pagepb/everpage/v1"
+	"everpage/wal/disk"
+	"everpage/wal/pg"
+	"everpage/wal/retry"
+	"everpage/wal/stream"
+)
+
+// This file creates the server whose base backup begins a new database. It admits no client, so an interrupted creation loses
+// nothing.
+
+const (
+	seedMark = "# Only the nodes may log in until the database is created.\n"
+	seedHBA  = seedMark + "host replication,postgres " + pageapi.NodeRole + " all scram-sha-256\n"
+
+	firstHBA = `# TYPE  DATABASE     USER  ADDRESS  METHOD
+local   all          all            peer
+host    all          all   all      scram-sha-256
+host    replication  all   all      scram-sha-256
+`
+)
+
+// admitClients gives the successor of a seed its access rules.
+func admitClients(dir string) error {
+	path := filepath.Join(dir, "pg_hba.conf")
+	content, err := os.ReadFile(path)
+	if errors.Is(err, fs.ErrNotExist) || (err == nil && !bytes.Contains(content, []byte(seedMark))) {
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	return disk.Replace(path, []byte(firstHBA))
+}
+
+// walLayout is how a new database writes its WAL, in bytes.
+type walLayout struct{ segment, max, slots int64 }
+
+// layoutFor derives that from a limit, and the free space of its file system.
+func layoutFor(limit, free int64) walLayout {
+	const megabyte, roomyLimit = 1 << 20, 1 << 30
+	l := walLayout{segment: 16 * megabyte, max: min((limit-64*megabyte)/5, 8<<30), slots: min(4*limit, free/2)}
+	if limit < roomyLimit {
+		l.segment = megabyte
+	}
+	l.max = max(l.max, 2*l.segment)
+	return l
+}
+
+// LeastDisk is the smallest limit of a new database.
+const LeastDisk = 96 << 20
+
+type seed struct {
+	m        *Machine
+	bin      string
+	systemID uint64
+	server   *process // nil until it is started
+	log      bytes.Buffer
+}
+
+// Seed implements primary.Machine.
+func (m *Machine) Seed(ctx context.Context, nodePassword string) (_ primary.Seed, err error) {
+	s := &seed{m: m}
+	defer func() {
+		if err != nil {
+			err = errors.Join(err, s.Close())
+		}
+	}()
+	s.bin, err = clone.NewestServer(ctx, m.Bin)
+	if err != nil {
+		return nil, err
+	}
+	password, err := m.superuserPassword()
+	if err != nil {
+		return nil, err
+	}
+	free, err := disk.Free(m.Dir)
+	if err != nil {
+		return nil, err
+	}
+	layout := layoutFor(m.Disk, int64(free))
+	if err := m.owner().Claim(s.dir()); err != nil {
+		return nil, err
+	}
+	initdb := []string{
+		"-D", s.dir(), "-U", "postgres", "--auth=reject", "--encoding=UTF8", "--data-checksums", "--no-sync", fmt.Sprint("--wal-segsize=", layout.segment>>20),
+	}
+	if err := run(m.command(s.bin, "initdb", initdb...), ""); err != nil {
+		return nil, err
+	}
+	single := m.command(s.bin, "postgres", "--single", "-F", "-D", s.dir(), "-c", "exit_on_error=on", "-c", "log_min_error_statement=panic", "postgres")
+	if err := run(single, rolesScript(password, nodePassword)); err != nil {
+		return nil, err
+	}
+	return s, m.owner().Do(func() error { return s.configure(layout) })
+}
+
+func (s *seed) dir() string { return s.m.path(seedDir) }
+
+// superuserPassword reads the user's file, or else our own, which it generates.
+func (m *Machine) superuserPassword() (string, error) {
+	if m.PasswordFile != "" {
+		return stream.ReadPassword(m.PasswordFile)
+	}
+	path := m.path(passwordFile)
+	if _, err := os.Lstat(path); errors.Is(err, fs.ErrNotExist) {
+		if err := disk.Replace(path, []byte(rand.Text()+"\n")); err != nil {
+			return "", err
+		}
+	}
+	m.Log.Info("the password of the role postgres is in a file; keep a copy of it elsewhere", "file", path)
+	return stream.ReadPassword(path)
+}
+
+// rolesScript has a statement on each line, as single-user mode requires.
+func rolesScript(superuserPassword, nodePassword string) string {
+	lines := []string{
+		"ALTER ROLE postgres PASSWORD " + session.Literal(superuserPassword),
+		"CREATE ROLE " + pageapi.NodeRole + " LOGIN REPLICATION PASSWORD " + session.Literal(nodePassword),
+		"GRANT pg_read_all_stats TO " + pageapi.NodeRole,
+	}
+	for _, privilege := range stream.ConfigurationPrivileges() {
+		lines = append(lines, "GRANT "+privilege+" TO "+pageapi.NodeRole)
+	}
+	return strings.Join(lines, "\n") + "\n"
+}
+
+func run(cmd *exec.Cmd, input string) error {
+	var output bytes.Buffer
+	cmd.Stdin, cmd.Stderr = strings.NewReader(input), &output
+	p, err := start(cmd)
+	if err != nil {
+		return err
+	}
+	<-p.exited
+	if !cmd.ProcessState.Success() {
+		return fmt.Errorf("%s: %s: %s", filepath.Base(cmd.Path), cmd.ProcessState, bytes.TrimSpace(output.Bytes()))
+	}
+	return nil
+}
+
+// configure writes the settings and the access rules, and reads the system identifier.
+func (s *seed) configure(layout walLayout) error {
+	conf := filepath.Join(s.dir(), "postgresql.conf")
+	content, err := os.ReadFile(conf)
+	if err != nil {
+		return err
+	}
+	content = append(content, "\n# Derived from --disk\n"...)
+	for _, setting := range []struct {
+		name  string
+		bytes int64
+	}{{"max_wal_size", layout.max}, {"min_wal_size", max(layout.max/4, 2*layout.segment)}, {"max_slot_wal_keep_size", layout.slots}} {
+		content = withSetting(content, setting.name, fmt.Sprint(setting.bytes>>20, "MB"))
+	}
+	if err := os.WriteFile(conf, content, 0o600); err != nil {
+		return err
+	}
+	if err := os.WriteFile(filepath.Join(s.dir(), "pg_hba.conf"), []byte(seedHBA), 0o600); err != nil {
+		return err
+	}
+	content, err = os.ReadFile(filepath.Join(s.dir(), datadir.ControlPath))
+	if err != nil {
+		return err
+	}
+	control, err := pg.ReadControl(content)
+	s.systemID = control.SystemID
+	return err
+}
+
+// SystemID implements primary.Seed.
+func (s *seed) SystemID() uint64 { return s.systemID }
+
+// Start implements primary.Seed.
+func (s *seed) Start(ctx context.Context) (err error) {
+	cmd := s.m.command(s.bin, "postgres", s.m.arguments(s.dir())...)
+	cmd.Stdout, cmd.Stderr = &s.log, &s.log
+	server, err := start(cmd)
+	if err != nil {
+		return err
+	}
+	s.server = server
+	for !s.isReady() {
+		if server.hasExited() {
+			return fmt.Errorf("the new server has exited: %s", bytes.TrimSpace(s.log.Bytes()))
+		}
+		if err := retry.Sleep(ctx, 10*time.Millisecond); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (s *seed) isReady() bool {
+	const statusLine = 7                       // LOCK_FILE_LINE_PM_STATUS
+	content, _ := overlay.ReadPIDFile(s.dir()) // it may not exist yet
+	lines := strings.Split(string(content), "\n")
+	return len(lines) > statusLine && strings.TrimSpace(lines[statusLine]) == "ready"
+}
+
+// Upload implements primary.Seed.
+func (s *seed) Upload(ctx context.Context, pages *pageapi.Client) error {
+	if _, err := attachwait.Wait(ctx, pages, &pb.AttachResponse{}, func(*pb.FollowStatus) {}); err != nil {
+		return fmt.Errorf("the base backup of the new database has failed: %w", err)
+	}
+	return s.m.Upload(ctx, pages)
+}
+
+// Close implements primary.Seed.
+func (s *seed) Close() error {
+	if s.server != nil {
+		s.server.Kill()
+		<-s.server.exited
+	}
+	return os.RemoveAll(s.dir())
+}

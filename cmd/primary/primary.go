@@ -1,0 +1,103 @@
+// Package primary is "everpage primary". Each process of that command is a copy. The copy that has the primary lock is the
+// holder, and runs the source's primary on a mount. The others are spares.
+//
+// A copy repeats one cycle. It asks the nodes how the source stands, and Decide chooses a step. A step that acquires the lock
+// lasts until its server has exited, and then releases the lock. A directory is never recovered after a crash: a take-over
+// replaces it.
+//
+// The package reaches its machine only through Machine, which package machine implements.
+package primary
+
+import (
+	"context"
+	"log/slog"
+	"time"
+
+	"everpage/cmd/takeover"
+	"everpage/pageapi"
+	"everpage/wal/pg"
+)
+
+// DefaultPeriod is that of the primary lock.
+const DefaultPeriod = 10 * time.Second
+
+// Options configures Run.
+type Options struct {
+	Name    string        // of this copy: its machine and directory
+	Address string        // of its server, as from stream.ParseAddress
+	Period  time.Duration // of silence after which a spare takes over
+	Create  bool          // it may create the database
+
+	// Connect returns a new client of the source. A copy makes another once the nodes have been silent for long, since
+	// they may have been recovered as another cluster.
+	Connect func() (*pageapi.Client, error)
+	Machine Machine
+	Log     *slog.Logger
+	// Announce is called whenever the copy's role or the URL of the database has changed.
+	Announce func(Announcement)
+}
+
+// Announcement is what a copy tells its user.
+type Announcement struct {
+	Role string `json:"role"` // RoleHolder or RoleSpare
+	URL  string `json:"url"`  // lists the servers of all copies
+}
+
+// The roles of a copy.
+const (
+	RoleHolder = "holder"
+	RoleSpare  = "spare"
+)
+
+// Machine has the directories and the servers of a copy. Its methods other than Directories and Remove are called by one
+// goroutine.
+type Machine interface {
+	// Directories lists what the copy has made, and not removed.
+	Directories() ([]Directory, error)
+	// HasHeldDatabase reports whether it has ever had a directory.
+	HasHeldDatabase() bool
+	// Check returns why the machine could not succeed the primary.
+	Check(ctx context.Context, pages *pageapi.Client) error
+
+	// Seed makes an empty database that only the nodes can log in to, with a password.
+	Seed(ctx context.Context, password string) (Seed, error)
+	// Write makes the directory of a take-over that has fenced the primary. Its mount gets an ID.
+	Write(ctx context.Context, t *takeover.TakeOver, mountID string, at pageapi.Position) error
+	// Start starts the server of a directory, with a value of synchronous_standby_names unless that is empty.
+	Start(ctx context.Context, id, setting string) (Server, error)
+	// Deliver sends the nodes what a successor inherits of a directory whose server was shut down.
+	Deliver(ctx context.Context, id string) error
+	// Remove deletes a directory.
+	Remove(ctx context.Context, id string) error
+}
+
+// Directory is a data directory.
+type Directory struct {
+	ID       string // of the take-over that has made it
+	Shutdown pg.LSN // its last checkpoint if its server was shut down cleanly, and otherwise 0
+}
+
+// Seed is the server whose base backup begins a new database.
+type Seed interface {
+	SystemID() uint64
+	// Start returns once it accepts connections.
+	Start(ctx context.Context) error
+	// Upload returns once the object store has the base backup that the nodes are taking.
+	Upload(ctx context.Context, pages *pageapi.Client) error
+	// Close stops and deletes it.
+	Close() error
+}
+
+// Server is a running server. None of its methods waits.
+type Server interface {
+	// Pause stops all its processes, and Continue resumes them.
+	Pause()
+	Continue()
+	// Require keeps synchronous_standby_names at a value.
+	Require(setting string)
+	// ShutDown begins a fast shutdown, also if it is paused.
+	ShutDown()
+	Kill()
+	// Exited is closed once none of its processes is left.
+	Exited() <-chan struct{}
+}

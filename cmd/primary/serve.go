@@ -1,0 +1,158 @@
+package primary
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	pb "everpage/pageapi/pagepb/everpage/v1"
+	"everpage/wal/retry"
+)
+
+// This file is what the holder does while its server runs.
+
+// The reasons for which a server ends, other than a shutdown that was asked for.
+var (
+	errExited   = errors.New("its server has exited")
+	errReplaced = errors.New("its server was replaced")
+	errGaveWay  = errors.New("too few nodes reach its server, so it has given way to a spare")
+)
+
+// serve runs the server of a directory until that has exited, and releases the lock.
+func (r *runner) serve(ctx context.Context, l *lock, id string) error {
+	defer func() {
+		shutdown := r.shutdownOf(id)
+		if shutdown != 0 {
+			if err := r.Machine.Deliver(context.WithoutCancel(ctx), id); err != nil {
+				r.Log.Warn("a successor may lack the settings, slots and statistics", "error", err)
+			}
+		}
+		r.release(ctx, l, shutdown)
+	}()
+	server, err := r.Machine.Start(ctx, id, l.state().setting)
+	if err != nil {
+		return fmt.Errorf("could not start the server: %w", err)
+	}
+	r.problem = nil
+	r.checkAt = time.Now().Add(checkEvery)
+
+	giveWay := make(chan struct{}, 1)
+	attending, stop := context.WithCancel(ctx)
+	var attendant sync.WaitGroup
+	attendant.Go(func() { r.attend(attending, l, id, giveWay) })
+	defer attendant.Wait()
+	defer stop()
+	return r.supervise(ctx, l, server, giveWay)
+}
+
+// serverState is what the holder has done to its server. Only running and paused alternate.
+type serverState int
+
+const (
+	running serverState = iota
+	paused
+	stopping // it admits no client, so it needs no lock
+	killed
+)
+
+// supervise lets a server answer only while the lock is valid. It calls nothing that can wait, so it pauses the server in time.
+func (r *runner) supervise(ctx context.Context, l *lock, server Server, giveWay <-chan struct{}) error {
+	state, outcome := running, errExited
+	interrupted, gaveWay := ctx.Done(), false
+	for {
+		lock := l.state()
+		switch {
+		case state == killed:
+		case lock.lost:
+			server.Kill()
+			state, outcome = killed, errReplaced
+		case state == stopping:
+		case gaveWay: // a shutdown would wait for the nodes
+			server.Kill()
+			state, outcome = killed, errGaveWay
+		case ctx.Err() != nil || lock.ordered:
+			r.Log.Info("shutting the server down", "ordered", lock.ordered)
+			server.ShutDown()
+			state, outcome = stopping, nil
+		case state == running && !lock.isValid():
+			server.Pause()
+			state = paused
+			r.Log.Warn("the nodes do not confirm the primary lock; the server is paused until they do")
+		case state == paused && lock.isValid():
+			server.Continue()
+			state = running
+			r.Log.Info("the nodes have confirmed the primary lock; the server continues")
+		}
+		server.Require(lock.setting)
+		var expired <-chan time.Time
+		if state == running {
+			expired = time.After(time.Until(lock.validUntil))
+		}
+		select {
+		case <-server.Exited():
+			return outcome
+		case <-interrupted:
+			interrupted = nil
+		case <-giveWay:
+			gaveWay = true
+		case <-l.changed:
+		case <-expired:
+		}
+	}
+}
+
+// attend does all else that the holder must, until ctx ends.
+func (r *runner) attend(ctx context.Context, l *lock, id string, giveWay chan<- struct{}) {
+	var view *pb.PrimaryView
+	reached := time.Now() // when enough nodes last streamed, or could not be asked
+	attached := time.Now()
+	for ctx.Err() == nil {
+		var err error
+		view, err = r.watch(ctx, pb.WatchPrimaryRequest_PURPOSE_HOLD, view)
+		if err != nil || view.Unreachable == "" || !l.state().isValid() {
+			reached = time.Now()
+		}
+		if err != nil {
+			r.sayWaiting(ctx, "the nodes do not answer", err)
+			_ = retry.Sleep(ctx, watchRetry) // the loop ends with ctx
+			continue
+		}
+		if view.Order != nil || slices.Contains(view.Replaced, id) {
+			signal(l.due)
+		}
+		if view.Followed == id {
+			r.announce(RoleHolder, view)
+			r.removeReplaced(ctx, view)
+		}
+		if !view.NeedsAttach {
+			attached = time.Now()
+		} else if !r.attachAgain(ctx, l) && time.Since(attached) > r.Period {
+			r.sayWaiting(ctx, "commits wait", errNoPassword)
+		}
+		if time.Since(reached) > r.Period {
+			r.sayWaiting(ctx, "commits wait", errors.New(view.Unreachable))
+			if view.Refusal == "" && slices.ContainsFunc(view.Spares, isReady) {
+				signal(giveWay)
+			}
+		}
+	}
+}
+
+func isReady(spare *pb.PrimaryCopy) bool { return spare.Problem == "" }
+
+var errNoPassword = errors.New(`the recovered nodes do not stream from the server; "everpage doctor" says how to attach it`)
+
+// attachAgain gives recovered nodes the password that the lost ones had, if this copy has heard it from those. It reports
+// whether that has worked.
+func (r *runner) attachAgain(ctx context.Context, l *lock) bool {
+	lock := l.state()
+	if !lock.isValid() || lock.password == "" {
+		return false
+	}
+	err := r.attach(ctx, l, lock.password)
+	r.Log.Debug("attached the server to the recovered nodes", "error", err)
+	return err == nil
+}

@@ -1,0 +1,137 @@
+package primary
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"math"
+	"slices"
+	"sync"
+	"time"
+
+	"everpage/cmd/takeover"
+	"everpage/pageapi"
+	pb "everpage/pageapi/pagepb/everpage/v1"
+	"everpage/wal/pg"
+)
+
+// This file has the steps that acquire the lock. Each releases it before it returns.
+
+// create gives the source the history of an empty database, which the next step takes over.
+func (r *runner) create(ctx context.Context) (err error) {
+	r.Log.Info("creating the database")
+	password := rand.Text()
+	seed, err := r.Machine.Seed(ctx, password)
+	if err != nil {
+		return fmt.Errorf("could not create the database: %w", err)
+	}
+	l := r.newLock(ctx, &pb.HoldLockRequest{Seed: seed.SystemID()})
+	defer r.release(ctx, l, 0)
+	defer func() { err = errors.Join(err, seed.Close()) }()
+	if err := l.await(ctx, 1); err != nil {
+		return err
+	}
+	ctx, stop := whileNotLost(ctx, l)
+	defer stop()
+	if err := seed.Start(ctx); err != nil {
+		return err
+	}
+	if err := r.attach(ctx, l, password); err != nil {
+		return fmt.Errorf("the nodes could not attach the new database at %s (--advertise): %w", r.Address, err)
+	}
+	return seed.Upload(ctx, r.nodes.client())
+}
+
+// whileNotLost returns a context that ends once the nodes deny a lock.
+func whileNotLost(ctx context.Context, l *lock) (_ context.Context, stop func()) {
+	ctx, cancel := context.WithCancel(ctx)
+	var watching sync.WaitGroup
+	watching.Go(func() {
+		defer cancel()
+		for !l.state().validUntil.IsZero() {
+			select {
+			case <-ctx.Done():
+				return
+			case <-l.changed:
+			}
+		}
+	})
+	return ctx, func() {
+		cancel()
+		watching.Wait()
+	}
+}
+
+func (r *runner) attach(ctx context.Context, l *lock, password string) error {
+	ctx, cancel := context.WithTimeout(ctx, attachTimeout)
+	defer cancel()
+	admin, address, err := r.nodes.client().Admin(ctx)
+	if err != nil {
+		return err
+	}
+	_, err = admin.AttachHolder(ctx, &pb.AttachHolderRequest{Tenure: l.claim.Tenure, Password: password})
+	return pageapi.CallError(address, err)
+}
+
+const attachTimeout = time.Minute
+
+// resume starts the server of the primary's directory again.
+func (r *runner) resume(ctx context.Context, id string) error {
+	l := r.newLock(ctx, &pb.HoldLockRequest{Directory: &pb.PrimaryDirectory{Id: id, ShutdownLsn: uint64(r.shutdownOf(id))}})
+	if err := l.await(ctx, 1); err != nil {
+		r.release(ctx, l, r.shutdownOf(id))
+		return err
+	}
+	r.Log.Info("resuming the primary", "directory", id)
+	return r.serve(ctx, l, id)
+}
+
+// shutdownOf returns 0 unless a directory's server is known to have been shut down cleanly.
+func (r *runner) shutdownOf(id string) pg.LSN {
+	directories, _ := r.Machine.Directories() // a take-over does without it
+	if i := slices.IndexFunc(directories, func(d Directory) bool { return d.ID == id }); i >= 0 {
+		return directories[i].Shutdown
+	}
+	return 0
+}
+
+// takeOver fences the primary, and runs its successor. order may be nil.
+func (r *runner) takeOver(ctx context.Context, order *pb.FailoverOrder) error {
+	id, mountID := takeover.NewDisposableID()
+	l := r.newLock(ctx, &pb.HoldLockRequest{Directory: &pb.PrimaryDirectory{Id: id}}) // it is denied until the fence is up
+	t := &takeover.TakeOver{Admin: r.nodes.client()}
+	t.Request = takeover.Request{
+		ID: id, Holder: r.Name, Address: r.Address, HasTarget: order.GetLsn() != 0, Mount: true, KeepsLimit: true, Claim: l.claim, Order: order.GetId(),
+	}
+	r.Log.Info("taking over", "directory", id)
+	err := t.Run(ctx, func(ctx context.Context) error {
+		signal(l.due)
+		at := pageapi.Position{Branch: t.Fence.Branch, LSN: pg.LSN(t.Fence.EndLsn)}
+		if t.HasTarget {
+			at = pageapi.Position{Branch: order.Branch, LSN: pg.LSN(order.Lsn)}
+		}
+		return r.Machine.Write(ctx, t, mountID, at)
+	})
+	if _, wasLifted := errors.AsType[*takeover.LiftedError](err); err != nil && !wasLifted && t.Fence == nil {
+		r.release(ctx, l, 0)
+		return fmt.Errorf("%w: %w", errNoLock, err)
+	}
+	if err == nil && l.await(ctx, math.MaxInt) != nil {
+		err = errors.New("the nodes do not confirm its lock")
+	}
+	if err != nil {
+		r.release(ctx, l, 0)
+		return fmt.Errorf("the take-over has failed: %w", err)
+	}
+	for _, warning := range t.Warnings {
+		r.Log.Warn(warning)
+	}
+	return r.serve(ctx, l, id)
+}
+
+func (r *runner) release(ctx context.Context, l *lock, shutdown pg.LSN) {
+	if err := l.release(ctx, shutdown); err != nil {
+		r.Log.Warn("could not release the primary lock, which will expire", "error", err)
+	}
+}
