@@ -15,7 +15,7 @@ func (r *run) token() string { return filepath.Join(r.o.dir, "token") }
 
 // onMachine runs a command in the network of a node, where it needs no certificate.
 func (r *run) onMachine(ctx context.Context, node int, server string, args ...string) ([]byte, error) {
-	cmd := exec.CommandContext(ctx, "ip", append([]string{"netns", "exec", r.net.namespace(node), r.o.binary, "--server", server}, args...)...)
+	cmd := exec.CommandContext(ctx, "ip", append([]string{"netns", "exec", r.net.Namespace(node), r.o.binary, "--server", server}, args...)...)
 	cmd.Env = append(os.Environ(), certificateEnv+"=", "EVERPAGE_INSECURE=false")
 	out, err := cmd.Output()
 	if exit, ok := err.(*exec.ExitError); ok {

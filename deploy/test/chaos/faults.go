@@ -85,12 +85,12 @@ func (r *run) stopped(ctx context.Context) error {
 // cut parts a node from the other nodes and the primary; clients still reach it.
 func (r *run) cut(ctx context.Context, in, out string) error {
 	v := r.victim()
-	if err := r.net.rules(ctx, v, in, out, append(r.net.others(v), r.net.host())...); err != nil {
+	if err := r.net.Rules(ctx, v, in, out, append(r.net.Others(v), r.net.Host())...); err != nil {
 		return err
 	}
 	// The primary and the clients have one address: their connections are told apart by the primary's port.
 	err := r.pause(ctx, r.between(2000, 9000))
-	return errors.Join(err, r.net.heal(context.WithoutCancel(ctx), v))
+	return errors.Join(err, r.net.Heal(context.WithoutCancel(ctx), v))
 }
 
 // fullDisk fills the file system of one node to the last byte for a while.

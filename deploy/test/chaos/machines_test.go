@@ -7,6 +7,7 @@ import (
 	"strings"
 	"testing"
 
+	"everpage/deploy/test/internal/netns"
 	"everpage/deploy/test/nodetest"
 	"everpage/deploy/test/pgtest"
 )
@@ -26,7 +27,7 @@ func TestOpenClusterGetsCertificatesAcrossMachines_Slow(t *testing.T) {
 		t.Fatal(err)
 	}
 	first := r.cluster.Nodes[0]
-	first.Must(t, "attach", strings.Replace(r.primary.URI("postgres"), "127.0.0.1", r.net.host(), 1), "--wait", "--quiet")
+	first.Must(t, "attach", strings.Replace(r.primary.URI("postgres"), "127.0.0.1", r.net.Host(), 1), "--wait", "--quiet")
 	must := func(err error) {
 		t.Helper()
 		if err != nil {
@@ -118,7 +119,7 @@ func newMachines(t *testing.T, nodes int) *run {
 	if err := os.Chmod(dir, 0o755); err != nil { // the server runs as another user
 		t.Fatal(err)
 	}
-	if r.net, err = newNetwork(t.Context(), os.Getpid()%10000, nodes); err != nil {
+	if r.net, err = netns.New(t.Context(), os.Getpid()%10000, nodes); err != nil {
 		t.Fatal(err)
 	}
 	if r.primary, err = pgtest.Start(t.Context(), r.server("primary")); err != nil {

@@ -23,7 +23,7 @@ func (r *run) promote(ctx context.Context) (err error) {
 		}
 	}()
 	both := fmt.Sprintf("host=%s,%s port=%d,%d user=postgres dbname=postgres sslmode=disable connect_timeout=5 target_session_attrs=read-write",
-		r.net.host(), r.net.host(), r.primary.Port(), standby.Port())
+		r.net.Host(), r.net.Host(), r.primary.Port(), standby.Port())
 	if res := r.cluster.Nodes[r.victim()].Run(ctx, "attach", both, "--wait", "--quiet"); res.Code != 0 {
 		return fmt.Errorf("attach: exit code %d: %s", res.Code, res.Stderr)
 	}

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"runtime"
 	"strings"
@@ -13,6 +14,7 @@ import (
 	"time"
 
 	"everpage/deploy/test/internal/ledger"
+	"everpage/deploy/test/internal/netns"
 	"everpage/deploy/test/nodetest"
 	"everpage/deploy/test/pgtest"
 	"everpage/pageapi"
@@ -70,7 +72,7 @@ func (o *outcome) ok() bool {
 type run struct {
 	o       options
 	random  *rand.Rand
-	net     *network
+	net     *netns.Network
 	primary *pgtest.Server
 	cluster *nodetest.Cluster
 	readers *readers
@@ -121,7 +123,7 @@ func chaos(ctx context.Context, o options) (outcomes []outcome, err error) {
 }
 
 func (r *run) start(ctx context.Context) (err error) {
-	if r.net, err = newNetwork(ctx, os.Getpid()%10000, r.o.nodes); err != nil {
+	if r.net, err = netns.New(ctx, os.Getpid()%10000, r.o.nodes); err != nil {
 		return err
 	}
 	r.primary, err = pgtest.Start(ctx, r.server("primary"))
@@ -143,9 +145,9 @@ func (r *run) start(ctx context.Context) (err error) {
 	if err := os.MkdirAll(r.tmpfs, 0o755); err != nil {
 		return err
 	}
-	if err := command(ctx, "mount -t tmpfs -o size=3g tmpfs "+r.tmpfs); err != nil {
+	if out, err := exec.CommandContext(ctx, "mount", "-t", "tmpfs", "-o", "size=3g", "tmpfs", r.tmpfs).CombinedOutput(); err != nil {
 		r.tmpfs = ""
-		return err
+		return fmt.Errorf("mount: %w: %s", err, out)
 	}
 	// Another's lies behind a file system that can be made slow.
 	behind, slow := filepath.Join(r.o.dir, "behind-node2"), filepath.Join(r.o.dir, "nodes", "node2")
@@ -180,7 +182,7 @@ func (r *run) start(ctx context.Context) (err error) {
 	if err := errors.Join(certified, err); err != nil {
 		return err
 	}
-	uri := strings.Replace(r.primary.URI("postgres"), "127.0.0.1", r.net.host(), 1)
+	uri := strings.Replace(r.primary.URI("postgres"), "127.0.0.1", r.net.Host(), 1)
 	if res := r.cluster.Nodes[0].Run(ctx, "attach", uri, "--wait", "--quiet"); res.Code != 0 {
 		return fmt.Errorf("attach: exit code %d: %s", res.Code, res.Stderr)
 	}
@@ -210,8 +212,8 @@ func (r *run) start(ctx context.Context) (err error) {
 
 // place has a node run in its own network.
 func (r *run) place(i int, c *nodetest.Config) {
-	c.Host = r.net.address(i)
-	c.Command = []string{"ip", "netns", "exec", r.net.namespace(i)}
+	c.Host = r.net.Address(i)
+	c.Command = []string{"ip", "netns", "exec", r.net.Namespace(i)}
 }
 
 // server says how a primary runs, and what may become one.
@@ -221,8 +223,8 @@ func (r *run) server(name string) pgtest.Config {
 		initdb = append(initdb, "--wal-segsize=1")
 	}
 	return pgtest.Config{
-		Dir: filepath.Join(r.o.dir, name), InitdbArgs: initdb, Args: []string{"-c", "listen_addresses=127.0.0.1," + r.net.host()},
-		HBA: []string{"host all all " + r.net.subnet + ".0/24 trust", "host replication all " + r.net.subnet + ".0/24 trust"},
+		Dir: filepath.Join(r.o.dir, name), InitdbArgs: initdb, Args: []string{"-c", "listen_addresses=127.0.0.1," + r.net.Host()},
+		HBA: []string{"host all all " + r.net.Subnet() + " trust", "host replication all " + r.net.Subnet() + " trust"},
 		Settings: map[string]string{"wal_level": "replica", "max_wal_senders": "20", "max_replication_slots": "20", "shared_buffers": "32MB",
 			"max_wal_size": "256MB", "autovacuum_naptime": "1s", "wal_sender_timeout": "5s"},
 	}
@@ -274,7 +276,7 @@ func (r *run) close() error {
 		errs = append(errs, syscall.Unmount(r.tmpfs, 0))
 	}
 	if r.net != nil {
-		errs = append(errs, r.net.close())
+		errs = append(errs, r.net.Close())
 	}
 	return errors.Join(errs...)
 }

@@ -240,6 +240,11 @@ func (u *tour) histories() {
 	u.check(u.primary.Stop(u.t.Context(), pgtest.Fast))
 	u.run(u.run("restore $dir/successor --in-place --take-over", `everpage (history give-back \w+)`), "fence is lifted")
 	u.check(u.primary.StartAgain(u.t.Context()))
+	u.run("history hand-over", "next clean shutdown")
+	u.run("history fail-over --cancel", "no failover is ordered")
+	u.run("history hand-over --cancel", "will not take over")
+	u.run("cert token db", "")
+	u.ran = append(u.ran, "primary") // in TestPrimaryFailsOver
 	u.run("detach", "dropped slot")
 	want(u.t, u.vars["primary"], "select count(*) from pg_replication_slots where slot_name like '%node1'", "0")
 }

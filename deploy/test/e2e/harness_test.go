@@ -253,3 +253,10 @@ func refused(t *testing.T, n *nodetest.Node, code int, texts []string, args ...s
 		}
 	}
 }
+
+func textOfFile(t *testing.T, path string) string {
+	t.Helper()
+	content, err := os.ReadFile(path)
+	noError(t, err)
+	return string(content)
+}

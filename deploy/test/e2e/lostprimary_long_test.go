@@ -200,10 +200,3 @@ func (p *lostPrimary) checkTLS() {
 }
 
 func historyFileOf(r restoreReport) string { return fmt.Sprintf("%08X.history", r.Timeline) }
-
-func textOfFile(t *testing.T, path string) string {
-	t.Helper()
-	content, err := os.ReadFile(path)
-	noError(t, err)
-	return string(content)
-}

@@ -22,9 +22,10 @@ func createLogicalSlot(name string) string {
 }
 
 const (
-	userSlots     = "select coalesce(string_agg(slot_name, ' ' order by slot_name), '') from pg_replication_slots where slot_name !~ '^everpage'"
-	insertsOfLog  = "select n_tup_ins from pg_stat_user_tables where relname = 'log'"
-	analyzeAdvice = "vacuumdb --all --analyze-only"
+	userSlots          = "select coalesce(string_agg(slot_name, ' ' order by slot_name), '') from pg_replication_slots where slot_name !~ '^everpage'"
+	insertsOfLog       = "select n_tup_ins from pg_stat_user_tables where relname = 'log'"
+	createPhysicalSlot = "select pg_create_physical_replication_slot('replica', true)"
+	analyzeAdvice      = "vacuumdb --all --analyze-only"
 )
 
 // smallTakeOver returns the arguments of a command.
@@ -99,12 +100,11 @@ func TestDryRunReportsAllRefusals_Slow(t *testing.T) {
 func TestLostSlotsAreNamed_Slow(t *testing.T) {
 	t.Parallel()
 	s := newSmallSuccession(t, everpage)
-	const createPhysical = "select pg_create_physical_replication_slot('replica', true)"
 	for _, c := range []struct {
 		name string
 		mode pgtest.Mode
 	}{{"crashed", pgtest.Immediate}, {"targeted", pgtest.Fast}} {
-		s.primary.MustSQL(t, "postgres", createLogicalSlot("changes"), createPhysical, "insert into log values (1)")
+		s.primary.MustSQL(t, "postgres", createLogicalSlot("changes"), createPhysicalSlot, "insert into log values (1)")
 		s.awaitDryRun("2 replication slots")
 		args := s.smallTakeOver(c.name, "-o", "json")
 		if c.mode == pgtest.Fast {
@@ -142,4 +142,24 @@ func TestOnlyTheSuccessorOfATakeOverLeavesFiles_Slow(t *testing.T) {
 	if got, err := client.GetShutdownFiles(ctx, id); len(got) > 0 || err != nil {
 		t.Errorf("got %q and error %v", got, err)
 	}
+}
+
+func TestMoveKeepsReferencedFiles_Slow(t *testing.T) {
+	t.Parallel()
+	s := newSmallSuccession(t, everpage)
+	s.primary.MustSQL(t, "postgres", "create role alice login")
+	dir := s.primary.DataDir()
+	for name, content := range map[string]string{
+		"pg_hba.conf":     "host all @blocked.txt all reject\n" + textOfFile(t, filepath.Join(dir, "pg_hba.conf")),
+		"blocked.txt":     "alice\n",
+		"postgresql.conf": textOfFile(t, filepath.Join(dir, "postgresql.conf")) + "include 'extra.settings'\n",
+		"extra.settings":  "lock_timeout = 44s\n",
+	} {
+		noError(t, os.WriteFile(filepath.Join(dir, name), []byte(content), 0o644))
+	}
+	refused(t, s.node, 1, nil, s.smallTakeOver("first", "--dry-run")...)
+	s.move("second")
+	want(t, s.primary.URI("postgres"), "show lock_timeout", "44s")
+	_, err := pgtest.Query(t.Context(), fmt.Sprintf("host=127.0.0.1 port=%d user=alice dbname=postgres", s.primary.Port()), "select 1")
+	wantText(t, fmt.Sprint(err), "rejects connection")
 }

@@ -41,7 +41,7 @@ func TestLayersAreOrdered(t *testing.T) {
 // partsOfCmd are the directories of cmd, lowest first.
 var partsOfCmd = []string{
 	"cmd/internal", "cmd/sortorder", "cmd/node", "cmd/clone", "cmd/mountserver", "cmd/replay", "cmd/rows", "cmd/target",
-	"cmd/takeover", "cmd/endpoint", "cmd/prove", "cmd/storecopy", "cmd/attachwait", "cmd/doctor", "cmd/console", "cmd/everpage",
+	"cmd/takeover", "cmd/endpoint", "cmd/prove", "cmd/storecopy", "cmd/attachwait", "cmd/primary", "cmd/doctor", "cmd/console", "cmd/everpage",
 }
 
 // partsOfRows are the directories of cmd/rows, lowest first.

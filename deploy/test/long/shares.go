@@ -257,6 +257,17 @@ var shares = []share{
 		slice: []string{"-moves=30"},
 	},
 	{
+		name: "failovers", suite: "mounts", minutes: 6,
+		setup: networkTools,
+		tests: []string{"TestFailoversUnderFaults"},
+		slice: []string{"-failover-faults=16"},
+	},
+	{
+		name: "failover-majors", suite: "mounts", minutes: 2,
+		setup: networkTools,
+		tests: []string{"TestFailoversOnEachMajor/$major"},
+	},
+	{
 		name: "mount-storm", suite: "mounts", minutes: 3,
 		tests: []string{"TestMountsKeepCommits"},
 		slice: []string{"-storm-rounds=8"},

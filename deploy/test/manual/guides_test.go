@@ -59,6 +59,14 @@ func (e examples) replace(text string) string {
 	return strings.NewReplacer(pairs...).Replace(text)
 }
 
+// addStore gives node1 an object store, and an address for other machines.
+var addStore = []command{
+	{prompt: "node1#", text: "install -d -o everpage /srv/store"},
+	{prompt: "node1#", text: `printf '%s\n' 'listen: 10.0.0.5:5430' 'store: file:///srv/store' >>/etc/everpage/everpage.yaml`},
+	{prompt: "node1#", text: "systemctl restart everpage"},
+	{prompt: "node1#", text: "everpage node list", output: []string{"node1 ... streaming ..."}},
+}
+
 // situations bring about what a section assumes, before its first block runs.
 var situations = map[string][]command{
 	"README.md#replace-a-lost-primary": {
@@ -83,13 +91,9 @@ var situations = map[string][]command{
 	"docs/lost-primary.md#1-stop-the-old-primary": { // so the new primary commits only if the node follows it
 		{prompt: "db$", text: `psql -c "ALTER SYSTEM SET synchronous_standby_names = node1"; pg_ctlcluster 15 main restart; psql -c 'CREATE TABLE last ()'`},
 	},
-	"docs/small-primary.md#prepare": {
-		{prompt: "node1#", text: "install -d -o everpage /srv/store"},
-		{prompt: "node1#", text: `printf '%s\n' 'listen: 10.0.0.5:5430' 'store: file:///srv/store' >>/etc/everpage/everpage.yaml`},
-		{prompt: "node1#", text: "systemctl restart everpage"},
-		{prompt: "node1#", text: "everpage node list", output: []string{"node1 ... streaming ..."}},
-	},
-	"docs/small-primary.md#move": { // db2 is prepared as db was
+	"docs/small-primary.md#create-a-database": addStore,
+	"docs/reference/small-disks.md#prepare":   addStore,
+	"docs/reference/small-disks.md#move": { // db2 is prepared as db was
 		{prompt: "node1#", text: "scp primary.pem db2:/etc/everpage/client.pem"},
 		{prompt: "node1#", text: "scp take-over.pem db2:take-over.pem"},
 		{prompt: "db2#", text: "export EVERPAGE_SERVER=10.0.0.5:5430 EVERPAGE_TLS_CERT=/etc/everpage/client.pem"},

@@ -16,21 +16,22 @@ const (
 
 // trueFaults matches the faults that the steps of a page really bring about for a while.
 var trueFaults = map[string][]string{
-	"production":          {detached},
-	"reference/primary":   {detached},
-	"reference/sources":   {detached},
-	"cluster":             {nodeDown, "no longer needed"},
-	"reference/cluster":   {nodeDown, notStreaming},
-	"storage":             {nodeDown, notStreaming, newBackup, "the node has no object store"},
-	"reference/retention": {nodeDown},
-	"security":            {nodeDown},
-	"restores":            {notStreaming},
-	"reference/failover":  {notStreaming, "no longer needed"},
-	"reference/replicas":  {notStreaming},
-	"lost-primary":        {notStreaming, "a take-over is pending", "no longer needed"},
-	"small-primary":       {notStreaming, "a take-over is pending", "no longer needed", newBackup},
-	"upgrading":           {nodeDown, notStreaming, "no longer needed"},
-	"troubleshooting":     {nodeDown, notStreaming, "no longer needed", newBackup},
+	"production":            {detached},
+	"reference/primary":     {detached},
+	"reference/sources":     {detached},
+	"cluster":               {nodeDown, "no longer needed"},
+	"reference/cluster":     {nodeDown, notStreaming},
+	"storage":               {nodeDown, notStreaming, newBackup, "the node has no object store"},
+	"reference/retention":   {nodeDown},
+	"security":              {nodeDown},
+	"restores":              {notStreaming},
+	"reference/failover":    {notStreaming, "no longer needed"},
+	"reference/replicas":    {notStreaming},
+	"lost-primary":          {notStreaming, "a take-over is pending", "no longer needed"},
+	"small-primary":         {newBackup, notStreaming, "a take-over is pending"},
+	"reference/small-disks": {notStreaming, "a take-over is pending", "no longer needed", newBackup},
+	"upgrading":             {nodeDown, notStreaming, "no longer needed"},
+	"troubleshooting":       {nodeDown, notStreaming, "no longer needed", newBackup},
 }
 
 // checkHealth runs doctor right after a command of a guide. It must report no fault that the guide has not caused.

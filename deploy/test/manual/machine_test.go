@@ -17,7 +17,7 @@ import (
 
 // addresses are those of /etc/hosts in testdata/machine.sh. The machine s3 also holds the bridge that joins them.
 var addresses = map[string]string{
-	"s3": "10.0.0.1", "db": "10.0.0.2", "db2": "10.0.0.3", "node1": "10.0.0.5", "node2": "10.0.0.6", "node3": "10.0.0.7",
+	"s3": "10.0.0.1", "db": "10.0.0.2", "db2": "10.0.0.3", "db1": "10.0.0.4", "node1": "10.0.0.5", "node2": "10.0.0.6", "node3": "10.0.0.7",
 }
 
 // network is a set of machines that reach each other and nothing else.

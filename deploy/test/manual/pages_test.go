@@ -49,8 +49,12 @@ var sequences = []sequence{
 		"reference/take-over",
 		"reference/import",
 	}},
-	{name: "small-primary", nodes: oneNode, withoutCatchUp: true, pages: []string{
+	{name: "small-primary", nodes: []string{"node1", "db1"}, withoutCatchUp: true, pages: []string{ // the package starts a node on db1
 		"small-primary",
+		"reference/automatic-failover",
+	}},
+	{name: "small-disks", nodes: oneNode, withoutCatchUp: true, pages: []string{
+		"reference/small-disks",
 	}},
 	{name: "branches", nodes: oneNode, withoutCatchUp: true, pages: []string{
 		"branches",

@@ -58,7 +58,7 @@ kill_mount
 eventually has_rows 1002
 sql "insert into t values (0)"
 
-step "move it to a small disk, as in docs/small-primary.md"
+step "move it to a small disk, as in docs/reference/small-disks.md"
 add_store
 for setting in "max_wal_size = '32MB'" "min_wal_size = '32MB'" "wal_keep_size = 0" "max_slot_wal_keep_size = '512MB'"; do
 	sql "alter system set $setting"

@@ -441,6 +441,21 @@ tests:
         eval_time: 7m
         exp_samples:
           - {labels: '{alertname="EverpageDestructiveTransaction", source="billing", kind="drop"}', value: 1}
+  - name: one primary is down, one has lost its spare, and one never had any
+    interval: 1m
+    input_series:
+      - {series: 'everpage_primary_lock_held{job="everpage", instance="node1", source="a"}', values: '0x20'}
+      - {series: 'everpage_primary_failover_refused{job="everpage", instance="node1", source="a"}', values: '1x20'}
+      - {series: 'everpage_primary_lock_held{job="everpage", instance="node1", source="b"}', values: '1x20'}
+      - {series: 'everpage_primary_spares{job="everpage", instance="node1", source="b"}', values: '1 0x19'}
+      - {series: 'everpage_primary_spares{job="everpage", instance="node1", source="c"}', values: '0x20'}
+    promql_expr_test:
+      - expr: count by (alertname, source) (ALERTS{alertstate="firing"})
+        eval_time: 18m
+        exp_samples:
+          - {labels: '{alertname="EverpagePrimaryDown", source="a"}', value: 1}
+          - {labels: '{alertname="EverpageFailoverRefused", source="a"}', value: 1}
+          - {labels: '{alertname="EverpageSpareLost", source="b"}', value: 1}
   - name: one mount fails, one is silent, and one is healthy
     interval: 1m
     input_series:

@@ -27,6 +27,7 @@ func (w *world) found(a *arguments) {
 	w.certificates = map[string]*pki.Credentials{}
 	w.settings = node.Defaults()
 	w.settings.Insecure = !a.flag("tls")
+	w.isInsecure = w.settings.Insecure
 	w.settings.Shards = uint32(a.number(a.option("shards", "4")))
 	w.settings.Replicas = a.number(a.option("replicas", "0"))
 	w.unreplicated = w.settings.Replicas == 1
@@ -97,6 +98,7 @@ func (w *world) forgetCluster(setBack bool) {
 		s.forgetTakeOvers(setBack)
 		s.stopClient()
 		s.ledger.loseCluster()
+		s.managed.allowRefusal()
 	}
 }
 

@@ -23,9 +23,13 @@ func (w *world) command(source string, run func(context.Context, *pageapi.Client
 
 // commandVia is like command, with only some machines as --server.
 func (w *world) commandVia(machines []*machine, source string, run func(context.Context, *pageapi.Client) error) error {
+	return w.commandWithin(commandTimeout, machines, source, run)
+}
+
+func (w *world) commandWithin(limit time.Duration, machines []*machine, source string, run func(context.Context, *pageapi.Client) error) error {
 	client := w.newClient(source, machines...)
 	defer client.Close()
-	ctx, cancel := context.WithTimeout(w.ctx, commandTimeout)
+	ctx, cancel := context.WithTimeout(w.ctx, limit)
 	defer cancel()
 	if err := run(ctx, client); err != nil {
 		return errors.New(status.Convert(err).Message())
@@ -44,7 +48,11 @@ func (w *world) admin(source string, run func(context.Context, pb.AdminServiceCl
 }
 
 func (s *source) backupService(run func(context.Context, pb.BackupServiceClient) error) error {
-	return s.w.command(s.name, func(ctx context.Context, client *pageapi.Client) error {
+	return s.backupServiceWithin(commandTimeout, run)
+}
+
+func (s *source) backupServiceWithin(limit time.Duration, run func(context.Context, pb.BackupServiceClient) error) error {
+	return s.w.commandWithin(limit, s.w.machines, s.name, func(ctx context.Context, client *pageapi.Client) error {
 		service, _, err := client.Backup(ctx)
 		if err != nil {
 			return err

@@ -1,7 +1,8 @@
 package sim
 
 // This file lists the events of scripts. NODES is a comma-separated list of node1 to node7, leader, follower and all.
-// HOSTS may also have primary and client. An event that concerns a source takes source=NAME.
+// COPIES is one of copy1 and so on, holder, spares and copies. HOSTS may have both kinds, primary and client.
+// An event that concerns a source takes source=NAME.
 //
 // An event that does not apply, such as stopping a stopped node, does nothing. Lines can therefore be deleted from a
 // script to shorten it.
@@ -44,6 +45,14 @@ var faults = map[string]func(*world, *arguments){
 
 	"return-old-primary": (*world).returnOldPrimary, // [promoted]: the one that the last successor has replaced
 
+	"stop-copy":    eachCopy((*copyHost).terminate),   // COPIES: SIGTERM
+	"kill-copy":    eachCopy((*copyHost).kill),        // COPIES: kill -9, with the server
+	"crash-copy":   eachCopy((*copyHost).crash),       // COPIES: like kill-copy, but the machine falls silent
+	"lose-copy":    eachCopy((*copyHost).loseDisk),    // COPIES: crash-copy, and lose the directories
+	"crash-server": eachCopy((*copyHost).crashServer), // COPIES
+	"freeze":       eachCopy((*copyHost).freeze),      // COPIES
+	"drift":        (*world).drift,                    // COPIES by=PERCENT: a slow clock, which pauses the server late
+
 	"drop-slot-of": (*world).dropSlotOf,               // NODE
 	"readdress":    eachMachine((*machine).readdress), // NODES that are stopped
 }
@@ -72,6 +81,10 @@ var steps = map[string]func(*world, *arguments){
 	"switch-wal":    (*world).switchWAL,
 	"checkpoint":    (*world).checkpoint,  // the primary removes the WAL that no slot holds, as it does every 5 minutes
 	"synchronous":   (*world).synchronous, // QUORUM NAMES
+
+	"manage":       (*world).manage, // [copies=2]: hand the primary over to "everpage primary"
+	"mend-copies":  func(_ *world, a *arguments) { a.managed().restart() },
+	"await-commit": (*world).awaitCommit, // DURATION
 
 	"heal":          func(w *world, _ *arguments) { w.heal() },
 	"drill":         func(w *world, _ *arguments) { w.drill() },
@@ -141,6 +154,8 @@ var commands = map[string]func(*world, *arguments) error{
 	"start-successor": (*world).startSuccessor, // NAME [address=new|same|both]: and attach it, unless the address is the same
 	"give-back":       (*world).giveBack,       // NAME [via=NODES] [background]
 
+	"fail-over": (*world).orderFailover, // [force] [target]: the target is the same commit as keep
+
 	"issue":  (*world).issue,  // NAME ROLE: a certificate
 	"revoke": (*world).revoke, // NAME
 	"rotate": (*world).rotate, // [authority]
@@ -188,6 +203,7 @@ var queries = map[string]func(*world, *arguments) []string{
 	"feeders":        (*world).printFeeders, // [NODES]: the feeders of these, or else a count of all
 	"ack-delay":      (*world).printDelay,
 	"take-overs":     (*world).printTakeOvers,
+	"copies":         (*world).printCopies,
 	"warnings":       (*world).printWarnings,
 }
 

@@ -29,16 +29,23 @@ type generator struct {
 	rushes     int      // that may still be drawn; each uses up much of the primary's recording
 	points     int
 	takeOvers  int
+	copies     int      // of "everpage primary"
+	fewDirect  bool     // fewer than three nodes stream from a primary
 	planned    []string // the next steps of take-overs
 }
 
 // Generate draws a script of a few rounds.
-func Generate(seed uint64) Script {
+// With managed, "everpage primary" runs the default source.
+func Generate(seed uint64, managed bool) Script {
 	g := newGenerator(seed)
+	g.hasStore = managed
 	g.cluster()
 	g.founders = g.nodes
 	if !g.oneIn(3) {
 		g.synchronous("")
+	}
+	if managed {
+		g.manage()
 	}
 	if g.oneIn(4) {
 		g.add("attach second")
@@ -120,7 +127,7 @@ func (g *generator) replicas() int {
 
 func (g *generator) cluster() {
 	g.nodes = choose(g, 1, 1, 2, 3, 3, 3, 3, 3, 4, 4, 5, choose(g, 6, 7))
-	g.hasStore = !g.oneIn(6)
+	g.hasStore = !g.oneIn(6) || g.hasStore
 	options := []string{fmt.Sprint("nodes=", g.nodes)}
 	if !g.hasStore {
 		options = append(options, "no-store")
@@ -130,6 +137,7 @@ func (g *generator) cluster() {
 	}
 	if g.oneIn(3) {
 		options = append(options, fmt.Sprint("direct=", 1+g.IntN(2)))
+		g.fewDirect = true
 	}
 	if g.oneIn(2) {
 		options = append(options, "wal-keep-size=1")
@@ -164,7 +172,13 @@ func (g *generator) round() {
 		kinds = append(kinds, g.secondInstance)
 	}
 	if g.hasStore {
-		kinds = append(kinds, g.rsync, g.loseAllDisks, g.setAllDisksBack)
+		kinds = append(kinds, g.rsync, g.loseAllDisks)
+	}
+	if g.hasStore && g.copies == 0 { // nodes that have all forgotten commits cannot judge an unattended take-over
+		kinds = append(kinds, g.setAllDisksBack)
+	}
+	if g.copies > 0 {
+		kinds = append(kinds, g.minority, g.minority, g.loseAllDisks)
 	}
 	if g.hasStore && !g.trims {
 		kinds = append(kinds, g.setStoreBack)
@@ -258,6 +272,9 @@ func (g *generator) turmoil() {
 	if g.hasStore {
 		kinds = append(kinds, g.storeFault, g.storeStep, g.copyStore)
 	}
+	if g.copies > 0 {
+		kinds = append(kinds, g.copyFault, g.copyFault)
+	}
 	takeOverAt := choose(g, 0, g.IntN(4), g.IntN(8), g.IntN(20)) // mostly early, since a broken cluster only refuses
 	for step := range 5 + g.IntN(8) {
 		if step == takeOverAt {
@@ -320,22 +337,25 @@ func (g *generator) networkFault() {
 }
 
 func (g *generator) primaryFault() {
-	switch g.IntN(8) {
-	case 0:
-		g.add("stop-primary%s", g.source())
-	case 1:
-		g.add("drop-slots%s%s", choose(g, "", " invalidate"), g.source())
+	source := g.source()
+	switch kind := g.IntN(8); {
+	case kind == 0:
+		g.add("drop-slots%s%s", choose(g, "", " invalidate"), source)
+	case g.isManaged(source):
+		g.copyFault()
+	case kind == 1:
+		g.add("stop-primary%s", source)
 	default:
-		g.add("failover lost=%d%s", choose(g, 0, 1, 5, 40), g.source())
+		g.add("failover lost=%d%s", choose(g, 0, 1, 5, 40), source)
 	}
 }
 
 func (g *generator) workload() {
 	source := g.source()
-	switch g.IntN(6) {
-	case 0:
+	switch kind := g.IntN(6); {
+	case kind == 0:
 		g.add("idle%s", source)
-	case 1:
+	case kind == 1 && !g.isManaged(source):
 		g.add("synchronous %d %s%s", g.IntN(2), choose(g, "*", fmt.Sprint("node", 1+g.IntN(g.nodes))), source)
 	default:
 		g.add("busy%s", source)

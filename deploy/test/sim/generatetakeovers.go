@@ -24,6 +24,10 @@ func (g *generator) synchronous(source string) {
 // beginTakeOver starts one take-over or two, and plans what the operator does next.
 func (g *generator) beginTakeOver() {
 	source := g.source()
+	if g.isManaged(source) {
+		g.copyFault()
+		return
+	}
 	if g.oneIn(2) {
 		g.synchronous(source)
 		g.pause()

@@ -56,6 +56,9 @@ func (w *world) heal() {
 	w.allSetBack.Store(false)
 	for _, s := range w.sources {
 		s.mayLackFork = false
+		if s.managed != nil {
+			s.managed.mayBeRefused = false
+		}
 		s.stopOtherServers()
 		s.startClient()
 	}
@@ -138,7 +141,7 @@ func (s *source) checkHealthy() error {
 		return err
 	}
 	if slices.ContainsFunc(found, func(f doctor.Fault) bool { return f.Cure == "everpage verify" }) {
-		return errors.Join(errors.New("doctor asks for verify"), s.backupService(s.verify))
+		return errors.Join(errors.New("doctor asks for verify"), s.backupServiceWithin(verifyTimeout, s.verify))
 	}
 	// A gap in the history is reported for good. The ledger decides whether it was avoidable.
 	found = slices.DeleteFunc(found, func(f doctor.Fault) bool { return strings.Contains(f.Fault, "has a gap") })

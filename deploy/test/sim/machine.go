@@ -239,6 +239,7 @@ func (m *machine) erase() {
 func (m *machine) forgetCopies() {
 	for _, s := range m.w.sources {
 		s.ledger.loseCopies(m.name)
+		s.managed.allowRefusal() // a quorum may have a single node
 	}
 }
 

@@ -150,14 +150,18 @@ func (a *arguments) machine() *machine {
 	return list[0]
 }
 
-// hosts is like machines, but also accepts "primary" and "client". It returns IP addresses.
+// hosts is like machines, but also accepts "primary", "client" and copies. It returns IP addresses.
 func (a *arguments) hosts() []string {
 	var ips []string
 	for name := range strings.SplitSeq(a.next(), ",") {
-		switch name {
-		case "client":
+		switch {
+		case name == "client":
 			ips = append(ips, clientIP)
-		case "primary":
+		case isCopyName(name):
+			for _, h := range a.managed().hostsNamed(name) {
+				ips = append(ips, h.ip)
+			}
+		case name == "primary":
 			for _, s := range a.w.sources {
 				ips = append(ips, s.primary().ip)
 			}

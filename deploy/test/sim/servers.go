@@ -92,6 +92,9 @@ func (s *source) start(p *server) {
 }
 
 func (s *source) stopOtherServers() {
+	if s.managed != nil { // their copies must do that
+		return
+	}
 	for _, p := range s.servers.all() {
 		if p != s.primary() {
 			p.stop()

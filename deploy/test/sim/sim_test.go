@@ -24,16 +24,17 @@ import (
 )
 
 var (
-	scripts  = flag.String("scripts", "testdata/*", "pattern of the files that TestScripts plays")
-	duration = flag.Duration("for", 0, "real time during which TestSeeds starts further seeds")
-	seeds    = flag.Uint64("seeds", 1, "minimum number of seeds that TestSeeds plays")
-	days     = flag.Int("days", 0, "let each seed cover so many days, with a retention of one")
-	workers  = flag.Int("workers", runtime.GOMAXPROCS(0), "number of seeds that run at once")
-	reports  = flag.String("reports", "../../../out/sim", "directory for the logs of failed scripts")
-	keep     = flag.Bool("keep", false, "also keep the logs of scripts that pass")
-	debug    = flag.Bool("debug", false, "log at the debug level")
-	watchdog = flag.Duration("watchdog", 2*time.Minute, "real time for which the simulated clock may stand still")
-	disks    = flag.String("disks", "", "play the script in this process, with the nodes' disks in this directory")
+	scripts    = flag.String("scripts", "testdata/*", "pattern of the files that TestScripts plays")
+	duration   = flag.Duration("for", 0, "real time during which TestSeeds starts further seeds")
+	seeds      = flag.Uint64("seeds", 1, "minimum number of seeds that TestSeeds plays")
+	days       = flag.Int("days", 0, "let each seed cover so many days, with a retention of one")
+	allManaged = flag.Bool("managed", false, `let "everpage primary" run the primary in all seeds, and not in every third`)
+	workers    = flag.Int("workers", runtime.GOMAXPROCS(0), "number of seeds that run at once")
+	reports    = flag.String("reports", "../../../out/sim", "directory for the logs of failed scripts")
+	keep       = flag.Bool("keep", false, "also keep the logs of scripts that pass")
+	debug      = flag.Bool("debug", false, "log at the debug level")
+	watchdog   = flag.Duration("watchdog", 2*time.Minute, "real time for which the simulated clock may stand still")
+	disks      = flag.String("disks", "", "play the script in this process, with the nodes' disks in this directory")
 )
 
 func TestScripts(t *testing.T) {
@@ -91,7 +92,7 @@ func TestSeeds(t *testing.T) {
 				if i >= *seeds && time.Now().After(end) {
 					return
 				}
-				script := Generate(first + i)
+				script := Generate(first+i, *allManaged || (first+i)%3 == 0)
 				if *days > 0 {
 					script = GenerateDays(first+i, *days)
 				}
@@ -109,7 +110,7 @@ func TestSeeds(t *testing.T) {
 	}
 	running.Wait()
 	t.Logf("%d seeds with %d faults have passed; %s", passed.Load(), faults.Load(), takeOvers)
-	if passed.Load() >= 10 && takeOvers[outcomeFollowed] == 0 {
+	if passed.Load() >= 10 && takeOvers[outcomeFollowed]+takeOvers[outcomeUnattended] == 0 {
 		t.Error("no take-over has succeeded, so none was checked")
 	}
 }

@@ -14,6 +14,9 @@ var forgetServer = regexp.MustCompile(`forget-server '(([\d.]+)[^']*)'`)
 
 // forgetStoppedServers follows doctor's remedy for the slots on an old primary that stays down.
 func (s *source) forgetStoppedServers(found []doctor.Fault) error {
+	if s.managed != nil { // the nodes must do that
+		return nil
+	}
 	for _, p := range s.servers.all() {
 		if p.running || p.ip == s.primary().ip {
 			continue

@@ -29,6 +29,7 @@ type source struct {
 	ledger  *ledger
 	client  *backgroundClient // nil while it is stopped
 
+	managed     *managed // nil unless "everpage primary" runs the primary
 	takeOvers   []*takeOver
 	operating   sync.WaitGroup // the take-overs and give-backs in progress
 	attachDue   bool           // the nodes may lack the primary's address
@@ -112,7 +113,13 @@ func (s *source) commit() {
 	}
 }
 
-func (s *source) restart() { s.start(s.primary()) }
+func (s *source) restart() {
+	if s.managed != nil {
+		s.managed.restart()
+		return
+	}
+	s.start(s.primary())
+}
 
 func (w *world) commit(a *arguments) {
 	s := a.source()
@@ -157,4 +164,5 @@ func (w *world) dropSlots(a *arguments) {
 		_ = drop(slot.Name) // a node may have dropped it meanwhile
 	}
 	s.ledger.allowGap()
+	s.managed.allowRefusal()
 }

@@ -24,7 +24,7 @@ func (w *world) checkStoredData() {
 			w.await("checking "+m.name, time.Minute, func() error { return s.checkPageStore(m) })
 		}
 		if w.bucket != nil {
-			w.await("verifying the backup", time.Minute, func() error { return s.backupService(s.verify) })
+			w.await("verifying the backup", time.Minute, func() error { return s.backupServiceWithin(verifyTimeout, s.verify) })
 		}
 	}
 }

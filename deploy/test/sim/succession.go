@@ -16,6 +16,10 @@ import (
 // checkTakeOvers runs after each event. A successor that has been followed becomes the primary. The server that it has
 // replaced stays under observation for the rest of the script.
 func (s *source) checkTakeOvers() {
+	if s.managed != nil {
+		s.managed.startDue()
+		s.managed.check()
+	}
 	for _, t := range s.takeOvers {
 		if t.successor == nil || !t.successor.followed.Load() {
 			continue
@@ -76,17 +80,18 @@ func (t *takeOver) mayLose(c *simpg.Commit) bool {
 	return silent && t.fence.GetSetting() != t.replaced.Synchronous()
 }
 
-// The outcomes of take-overs. Only the first is held to the full promise until the end of the script.
+// The outcomes of take-overs. Only the first and the unattended ones are held to the full promise until the end of the script.
 const (
-	outcomeFollowed  = "followed"
-	outcomeTarget    = "followed with a target"
-	outcomeForgotten = "followed but forgotten"
-	outcomeUnused    = "not followed"
-	outcomeRefused   = "refused"
-	outcomeFailed    = "failed"
+	outcomeFollowed   = "followed"
+	outcomeTarget     = "followed with a target"
+	outcomeForgotten  = "followed but forgotten"
+	outcomeUnattended = "unattended"
+	outcomeUnused     = "not followed"
+	outcomeRefused    = "refused"
+	outcomeFailed     = "failed"
 )
 
-var outcomes = []string{outcomeFollowed, outcomeTarget, outcomeForgotten, outcomeUnused, outcomeRefused, outcomeFailed}
+var outcomes = []string{outcomeFollowed, outcomeTarget, outcomeForgotten, outcomeUnattended, outcomeUnused, outcomeRefused, outcomeFailed}
 
 func (t *takeOver) outcome() string {
 	<-t.done
@@ -129,6 +134,9 @@ func (w *world) countTakeOvers() tally {
 	for _, s := range w.sources {
 		for _, t := range s.takeOvers {
 			counts[t.outcome()]++
+		}
+		if s.managed != nil {
+			counts[outcomeUnattended] += s.managed.followed
 		}
 	}
 	return counts

@@ -246,6 +246,12 @@ func (t *takeOver) newSuccessor(where placement) *server {
 		s.w.failf("unknown address %q; see events.go", where)
 	}
 	options := simpg.Options{Flushed: s.ledger.acknowledge}
+	if m := s.managed; m != nil {
+		options.Flushed = func(node string, c *simpg.Commit) {
+			s.ledger.acknowledge(node, c)
+			m.checkSoleAnswer(c)
+		}
+	}
 	options.Reported = func(flushed pg.LSN) {
 		if flushed > t.restore.Fork() { // a node that only compares the WAL before the fork has not decided yet
 			p.followed.Store(true)
@@ -303,6 +309,9 @@ func (s *source) forgetTakeOvers(setBack bool) {
 // settleTakeOvers is a part of heal. It starts the directory of the pending take-over, gives all others back, and
 // attaches the primary if the nodes may lack its address.
 func (s *source) settleTakeOvers() error {
+	if s.managed != nil {
+		return s.managed.settle()
+	}
 	if len(s.takeOvers) == 0 {
 		return nil
 	}

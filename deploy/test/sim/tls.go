@@ -62,7 +62,7 @@ func (w *world) signOperator(secrets *pki.Secrets) *pki.Credentials {
 	return credentials
 }
 
-// makeToken provides the join token for all further nodes, if the cluster has certificates.
+// makeToken provides the join token for all further nodes, and the certificate of "everpage primary", if the cluster has certificates.
 func (w *world) makeToken() {
 	if w.settings.Insecure {
 		return
@@ -77,6 +77,7 @@ func (w *world) makeToken() {
 			return os.WriteFile(w.settings.TokenFile, []byte(response.Token), 0o600)
 		})
 	})
+	w.copyCertificate.Store(w.dialer(w.machines).Own())
 }
 
 // rotate replaces the keys, or else the authority. The old one is trusted for the rest of the script.

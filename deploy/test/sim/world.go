@@ -23,6 +23,8 @@ const (
 
 	// commandTimeout bounds one read or one command of the operator.
 	commandTimeout = 30 * time.Second
+	// verifyTimeout bounds "everpage verify", which reads all objects of all lineages.
+	verifyTimeout = 5 * time.Minute
 )
 
 // world is everything that a script acts on. Only the script's goroutine changes its fields.
@@ -49,6 +51,9 @@ type world struct {
 
 	branches     map[string]*branch
 	certificates map[string]*pki.Credentials // those that the script has issued, by name
+
+	isInsecure      bool                            // the nodes use no TLS
+	copyCertificate atomic.Pointer[pki.Credentials] // of "everpage primary"
 
 	allSetBack atomic.Bool // all disks were set back since the cluster last healed
 
@@ -111,6 +116,9 @@ func (w *world) close(cancel context.CancelFunc) {
 	w.finishCopy()
 	for _, s := range w.sources {
 		s.stopClient()
+		if s.managed != nil {
+			s.managed.close()
+		}
 	}
 	for _, m := range w.machines {
 		m.stop()
@@ -118,6 +126,9 @@ func (w *world) close(cancel context.CancelFunc) {
 	cancel()
 	for _, s := range w.sources {
 		s.operating.Wait()
+		if s.managed != nil {
+			s.managed.processes.Wait()
+		}
 		for _, p := range s.servers.all() {
 			p.stop()
 			if unknown := p.Unknown(); len(unknown) > 0 {

@@ -28,6 +28,7 @@ cat >/etc/hosts <<END
 10.0.0.1 s3 s3.example
 10.0.0.2 db db.example
 10.0.0.3 db2 db2.example
+10.0.0.4 db1 db1.example
 10.0.0.5 node1
 10.0.0.6 node2
 10.0.0.7 node3

@@ -28,7 +28,7 @@ END
 	eventually inside etcdctl endpoint health
 	server apiserver kube-apiserver --etcd-servers=http://127.0.0.1:2379 --cert-dir="$work/apiserver" --advertise-address="$gateway" --service-cluster-ip-range=10.96.0.0/16 \
 		--service-account-key-file="$work/key" --service-account-signing-key-file="$work/key" --service-account-issuer=https://kubernetes.default.svc \
-		--token-auth-file="$work/tokens" --authorization-mode=RBAC --kubelet-preferred-address-types=InternalIP
+		--token-auth-file="$work/tokens" --authorization-mode=RBAC --allow-privileged --kubelet-preferred-address-types=InternalIP
 	eventually kube get --raw /readyz
 	server controller-manager kube-controller-manager --kubeconfig="$work/kubeconfig" --leader-elect=false \
 		--service-account-private-key-file="$work/key" --root-ca-file="$work/apiserver/apiserver.crt"
@@ -77,7 +77,8 @@ END
 	server "containerd$1" containerd --config "$home/containerd.toml"
 	eventually inside ctr --address "$home/socket" version
 	inside ctr --address "$home/socket" --namespace k8s.io images import "$work/images" >/dev/null
-	server "kubelet$1" kubelet --config="$home/kubelet.yaml" --kubeconfig="$work/kubeconfig" --hostname-override="node$1" --node-ip="$gateway" \
+	server "kubelet$1" sh -c 'echo $$ >"$0" && exec "$@"' "$home/kubelet.pid" \
+		kubelet --config="$home/kubelet.yaml" --kubeconfig="$work/kubeconfig" --hostname-override="node$1" --node-ip="$gateway" \
 		--root-dir="$home/kubelet" --cert-dir="$home/certificates"
 	for volume in a b; do
 		mkdir -m 777 "$home/$volume" # as some provisioners make them

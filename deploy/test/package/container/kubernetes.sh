@@ -3,6 +3,7 @@ journal_kubernetes() {
 	kube get pods --output wide
 	kube get events --sort-by=.lastTimestamp | tail -20
 	kube logs --selector app=everpage --prefix --tail 20
+	kube logs --selector app=db --prefix --tail 20
 	tail -n 3 "$work"/{kubelet,containerd}?.log
 	member 0 doctor
 }
@@ -66,4 +67,6 @@ test_kubernetes() {
 	expect "the page after the loss" "$want" "$(page member 0)"
 	eventually member 0 branch exec dev -- psql -Xc select
 	expect "the branch after the loss" 10 "$(member 0 branch exec dev -- psql -XAtc "select count(*) from orders")"
+
+	primary_on_kubernetes
 }

@@ -25,6 +25,7 @@ type Host struct {
 
 	// The network's mutex guards the rest.
 	off       bool
+	suspended bool
 	listeners map[uint16]*listener
 	lastPort  uint16
 }
@@ -43,6 +44,14 @@ func (h *Host) PowerOff() {
 	}
 	h.off = true
 	delete(h.network.running, h.ip)
+	h.network.propagate()
+}
+
+// Suspend makes a host silent in both directions, or reverts that. Its connections last as in a partition.
+func (h *Host) Suspend(suspended bool) {
+	h.network.mu.Lock()
+	defer h.network.mu.Unlock()
+	h.suspended = suspended
 	h.network.propagate()
 }
 
@@ -105,10 +114,11 @@ func (h *Host) reach(ip netip.Addr) *Host {
 	if ip == h.ip {
 		return h
 	}
-	if h.off || h.network.route(h.ip, ip).blocked {
+	other := h.network.running[ip]
+	if other == nil || h.off || h.suspended || other.suspended || h.network.route(h.ip, ip).blocked {
 		return nil
 	}
-	return h.network.running[ip]
+	return other
 }
 
 // connect makes both ends of a connection, and returns the client's. The caller holds the network's mutex.

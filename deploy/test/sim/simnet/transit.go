@@ -29,7 +29,7 @@ type segment struct {
 
 // reachesPeer reports whether segments get through now.
 func (c *conn) reachesPeer() bool {
-	return c.host == c.peer.host || (!c.route.blocked && !c.host.off && !c.peer.host.off)
+	return c.host == c.peer.host || (!c.route.blocked && c.host.isAwake() && c.peer.host.isAwake())
 }
 
 // send sends a segment. On a healthy route, it arrives at once and without an allocation.
@@ -129,3 +129,5 @@ func (c *conn) forget() {
 	c.givesUp = time.Time{}
 	delete(c.host.network.conns, c)
 }
+
+func (h *Host) isAwake() bool { return !h.off && !h.suspended }

@@ -21,6 +21,6 @@
 //   - Transactions neither overlap nor abort, and all WAL is flushed at once.
 //   - A base backup is a snapshot, so it has no torn pages. No server can run on it, because it lacks most catalogs.
 //   - Only recorded checkpoints are followed by full-page images.
-//   - A stop is immediate, but does not set slots back.
+//   - A stop is immediate, but does not set slots back. A clean shutdown takes several calls (pause.go).
 //   - The configuration files and pg_settings never change.
 package simpg

@@ -16,24 +16,25 @@ import (
 
 // Errors of Commit.
 var (
-	ErrStopped   = errors.New("the primary is stopped")
+	ErrStopped   = errors.New("the primary is stopped or paused")
 	ErrExhausted = errors.New("the primary has played all recorded transactions")
 )
 
 // The kinds of records that a server writes by itself (pg_control.h, standbydefs.h).
 const (
-	xlogCheckpointOnline = 0x10
-	xlogSwitch           = 0x40
-	xlogBackupEnd        = 0x50
-	xlogEndOfRecovery    = 0x90
-	standbyRunningXacts  = 0x10
+	xlogCheckpointShutdown = 0x00
+	xlogCheckpointOnline   = 0x10
+	xlogSwitch             = 0x40
+	xlogBackupEnd          = 0x50
+	xlogEndOfRecovery      = 0x90
+	standbyRunningXacts    = 0x10
 )
 
 // Commit plays the next step. It does not wait for standbys; see Commit.Acknowledged.
 func (s *Server) Commit() (*Commit, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.stopped() {
+	if !s.writesWAL() {
 		return nil, ErrStopped
 	}
 	return s.playStep()
@@ -123,7 +124,7 @@ func (s *Server) writeCheckpoint() {
 func (s *Server) Checkpoint() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.stopped() {
+	if !s.writesWAL() {
 		return
 	}
 	s.writeCheckpoint()
@@ -141,7 +142,7 @@ func (s *Server) Checkpoint() {
 func (s *Server) SwitchWAL() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.stopped() || segmentSize.Offset(s.wal.end) == 0 {
+	if !s.writesWAL() || segmentSize.Offset(s.wal.end) == 0 {
 		return
 	}
 	s.wal.add(wal.RmXLOG, xlogSwitch, nil)

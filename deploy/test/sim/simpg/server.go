@@ -40,14 +40,15 @@ type Server struct {
 	onReport  func(flushed pg.LSN)
 
 	// mu guards the rest, and is never held during a read or write. Unexported methods need it unless they take it.
-	mu       sync.Mutex
-	listener net.Listener // nil while stopped
-	started  time.Time
-	loaded   time.Time // when the configuration was last loaded
-	sessions []*session
-	lastPID  int
-	slots    map[string]*slot
-	unknown  []string
+	mu        sync.Mutex
+	listener  net.Listener  // nil while stopped
+	continued chan struct{} // nil unless it is paused
+	started   time.Time
+	loaded    time.Time // when the configuration was last loaded
+	sessions  []*session
+	lastPID   int
+	slots     map[string]*slot
+	unknown   []string
 
 	wal       walBuffer
 	oldest    pg.LSN // the WAL before it counts as removed
@@ -116,12 +117,15 @@ func (s *Server) noteStart() {
 func (s *Server) Stop() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.stopped() {
-		return
-	}
-	s.listener.Close()
-	s.listener = nil
+	s.closeListener()
 	s.endSessions()
+}
+
+func (s *Server) closeListener() {
+	if !s.stopped() {
+		s.listener.Close()
+		s.listener = nil
+	}
 }
 
 func (s *Server) stopped() bool { return s.listener == nil }

@@ -75,6 +75,7 @@ func (c *session) end() {
 
 // locked runs fn under the server's lock, unless the session has ended. So no session outlives a stop or a failover.
 func (c *session) locked(fn func() error) error {
+	c.awaitContinue()
 	c.server.mu.Lock()
 	defer c.server.mu.Unlock()
 	select {
@@ -218,6 +219,7 @@ func (c *session) ready() error {
 
 // send writes the output buffer and a message. It may wait.
 func (c *session) send(m pgproto3.BackendMessage) error {
+	c.awaitContinue()
 	c.backend.Send(m)
 	return c.backend.Flush()
 }

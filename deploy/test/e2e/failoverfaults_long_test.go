@@ -1,0 +1,180 @@
+//go:build long
+
+package e2e
+
+import (
+	"os"
+	"regexp"
+	"slices"
+	"syscall"
+	"time"
+
+	"everpage/deploy/test/pgtest"
+	pb "everpage/pageapi/pagepb/everpage/v1"
+	"everpage/wal/retry"
+)
+
+// failoverFault breaks something, and returns once that is over. holder is the index of that copy.
+type failoverFault struct {
+	name   string
+	inject func(s *failoverSite, holder int)
+}
+
+var failoverFaults = []failoverFault{
+	{"killed-backend", func(s *failoverSite, holder int) { s.killProcess(s.copies[holder], "postgres: postgres postgres") }},
+	{"killed-mount", func(s *failoverSite, holder int) { s.killProcess(s.copies[holder], "mount --overlay") }},
+	{"killed-command", (*failoverSite).killCommand},
+	{"stopped-command", func(s *failoverSite, holder int) { noError(s.t, s.copies[holder].Stop()) }},
+	{"freeze", (*failoverSite).freezeUntilReplaced},
+	{"short-freeze", (*failoverSite).freezeBriefly},
+	{"partition", func(s *failoverSite, holder int) { s.cutUntilReplaced(holder, "drop", "drop") }},
+	{"deaf-holder", func(s *failoverSite, holder int) { s.cutUntilReplaced(holder, "drop", "") }},
+	{"mute-holder", func(s *failoverSite, holder int) { s.cutUntilReplaced(holder, "", "drop") }},
+	{"short-partition", (*failoverSite).cutBriefly},
+	{"partition-with-a-node", (*failoverSite).cutWithNode},
+	{"power-cut", (*failoverSite).cutPower},
+	{"power-cut-with-a-node", (*failoverSite).cutPowerWithNode},
+	{"lost-slot", (*failoverSite).loseSlot},
+	{"restarted-nodes", (*failoverSite).restartNodes},
+	{"lost-nodes", (*failoverSite).loseNodes},
+}
+
+// drawSchedule has each fault whose name matches a pattern about equally often.
+func (s *failoverSite) drawSchedule(count int, pattern string) (schedule []failoverFault) {
+	names, err := regexp.Compile(pattern)
+	noError(s.t, err)
+	kinds := slices.DeleteFunc(slices.Clone(failoverFaults), func(f failoverFault) bool { return !names.MatchString(f.name) })
+	if len(kinds) == 0 {
+		s.t.Fatalf("no fault matches %q", pattern)
+	}
+	for len(schedule) < count {
+		s.random.Shuffle(len(kinds), func(i, j int) { kinds[i], kinds[j] = kinds[j], kinds[i] })
+		schedule = append(schedule, kinds...)
+	}
+	return schedule[:count]
+}
+
+// aroundPeriod lets a fault last for a time that may or may not let the lock expire.
+func (s *failoverSite) aroundPeriod() {
+	noError(s.t, retry.Sleep(s.t.Context(), time.Duration(1500+s.random.IntN(2500))*time.Millisecond))
+}
+
+// awaitSuccessor returns once the other copy has confirmed some commits.
+func (s *failoverSite) awaitSuccessor(holder int) {
+	s.awaitHolder(s.copies[1-holder])
+	s.wantCommits()
+}
+
+func (s *failoverSite) killCommand(holder int) {
+	s.copies[holder].Signal(syscall.SIGKILL)
+	s.copies[holder].ExitCode()
+}
+
+func (s *failoverSite) freezeUntilReplaced(holder int) {
+	s.mayBeStale.Store(true)
+	defer s.copies[holder].Freeze()()
+	s.awaitSuccessor(holder)
+}
+
+func (s *failoverSite) freezeBriefly(holder int) {
+	s.mayBeStale.Store(true)
+	defer s.copies[holder].Freeze()()
+	s.aroundPeriod()
+}
+
+// cut parts a machine from some others. The clients still reach it.
+func (s *failoverSite) cut(machine int, in, out string, from ...int) (heal func()) {
+	var addresses []string
+	for _, other := range from {
+		addresses = append(addresses, s.network.Address(other))
+	}
+	noError(s.t, s.network.Rules(s.t.Context(), machine, in, out, addresses...))
+	return func() { noError(s.t, s.network.Heal(s.t.Context(), machine)) }
+}
+
+func (s *failoverSite) cutUntilReplaced(holder int, in, out string) {
+	defer s.cut(siteNodes+holder, in, out, 0, 1, 2)()
+	s.awaitSuccessor(holder)
+}
+
+func (s *failoverSite) cutBriefly(holder int) {
+	defer s.cut(siteNodes+holder, "drop", "drop", 0, 1, 2)()
+	s.aroundPeriod()
+}
+
+// cutWithNode leaves the holder with the last node, which gets WAL that no commit is confirmed for.
+func (s *failoverSite) cutWithNode(holder int) {
+	defer s.cut(siteNodes+holder, "drop", "drop", 0, 1)()
+	defer s.cut(2, "drop", "drop", 0, 1, siteNodes+1-holder)()
+	s.awaitSuccessor(holder)
+}
+
+// cutPower loses what was not synced, and the machine is silent until a spare has taken over.
+func (s *failoverSite) cutPower(holder int) {
+	ctx := s.t.Context()
+	machine := siteNodes + holder
+	noError(s.t, s.network.Rules(ctx, machine, "drop", "drop", s.network.Subnet()))
+	s.copies[holder].Freeze()
+	noError(s.t, s.disks[holder].Cut())
+	_ = s.copies[holder].KillMachine() // its mounts go with the disk
+	noError(s.t, s.disks[holder].Unmount(ctx))
+	noError(s.t, s.disks[holder].Mount(ctx))
+	s.awaitSuccessor(holder)
+	noError(s.t, s.network.Heal(ctx, machine))
+}
+
+func (s *failoverSite) cutPowerWithNode(holder int) {
+	n := s.nodes[s.random.IntN(siteNodes)]
+	n.Kill9()
+	s.cutPower(holder)
+	noError(s.t, n.StartAgain(s.t.Context()))
+}
+
+// loseSlot drops the slot of a node that is down, and removes the WAL that it lacks.
+func (s *failoverSite) loseSlot(int) {
+	i := s.random.IntN(siteNodes)
+	s.nodes[i].Kill9()
+	drop := "select pg_drop_replication_slot(slot_name) from pg_replication_slots where slot_name like '%node" + string(rune('1'+i)) + "'"
+	eventually(s.t, "the slot is dropped", func() (bool, string) {
+		_, err := pgtest.Query(withPatience(s.t), s.url(), drop)
+		return err == nil, "it is still active"
+	})
+	for range 3 {
+		s.must("select lo_create(0)", "select pg_switch_wal()", "checkpoint")
+	}
+	noError(s.t, s.nodes[i].StartAgain(s.t.Context()))
+}
+
+func (s *failoverSite) restartNodes(int) {
+	for _, n := range s.nodes {
+		n.Kill9()
+	}
+	s.aroundPeriod()
+	for _, n := range s.nodes {
+		noError(s.t, n.StartAgain(s.t.Context()))
+	}
+}
+
+// loseNodes leaves the last commits on the holder alone.
+func (s *failoverSite) loseNodes(int) {
+	for _, n := range s.nodes {
+		n.Kill9()
+		noError(s.t, os.RemoveAll(n.Data()))
+	}
+	for i, n := range s.nodes {
+		if i == 0 {
+			n.SetArgs(append(s.nodeArgs(i), "--recover")...)
+		}
+		noError(s.t, n.StartAgain(s.t.Context()))
+		n.SetArgs(s.nodeArgs(i)...)
+		if i == 0 {
+			s.makeCredentials()
+		}
+	}
+	s.awaitView("the holder has delivered its commits", func(v *pb.PrimaryView) bool { return v.Holder != nil && v.Refusal == "" })
+	s.awaitValue(showQuorum, `ANY 2 ("node1", "node2", "node3")`)
+	eventually(s.t, "all shards have their replicas", func() (bool, string) {
+		status := s.node().Must(s.t, "status")
+		return !regexp.MustCompile(`catching up|joining|missing`).MatchString(status), status
+	})
+}

@@ -1,0 +1,260 @@
+package e2e
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"everpage/deploy/test/internal/ledger"
+	"everpage/deploy/test/nodetest"
+	"everpage/deploy/test/pgtest"
+	"everpage/deploy/test/primarytest"
+	pb "everpage/pageapi/pagepb/everpage/v1"
+)
+
+// managed is a source whose primary "everpage primary" runs.
+type managed struct {
+	t      *testing.T
+	nodes  []*nodetest.Node
+	args   []string // of each node
+	token  string   // file
+	bin    string
+	copies []*primarytest.Copy
+	ledger ledger.Ledger
+}
+
+// newManaged starts nodes, and makes a token.
+func newManaged(t *testing.T, nodes int) *managed {
+	t.Helper()
+	m := &managed{t: t, args: []string{"--store", "file://" + t.TempDir()}, token: filepath.Join(t.TempDir(), "token")}
+	m.nodes = newCluster(t, nodes, m.args...)
+	m.useMajor(15)
+	m.makeToken()
+	return m
+}
+
+func (m *managed) useMajor(major int) {
+	var err error
+	m.bin, err = pgtest.Fetch(m.t.Context(), major)
+	noError(m.t, err)
+}
+
+func (m *managed) makeToken() {
+	token := m.nodes[0].Must(m.t, "cert", "token", "db")
+	noError(m.t, os.WriteFile(m.token, []byte(token), 0o600))
+}
+
+func (m *managed) servers() string {
+	var addresses []string
+	for _, n := range m.nodes {
+		addresses = append(addresses, n.Address())
+	}
+	return strings.Join(addresses, ",")
+}
+
+// newCopy returns a copy that is not started.
+func (m *managed) newCopy() *primarytest.Copy {
+	return m.newCopyIn(sharedDirectory(m.t), fmt.Sprint("127.0.0.1:", freePort(m.t)))
+}
+
+func (m *managed) newCopyIn(dir, address string) *primarytest.Copy {
+	t := m.t
+	noError(t, os.Chmod(dir, 0o755))
+	c, err := primarytest.New(primarytest.Config{
+		Binary: everpage, Dir: dir, Address: address, Options: []string{"-c", "shared_buffers=16MB"},
+		Args: []string{"--server", m.servers(), "--token-file", m.token, "--disk", smallestDisk, "--failover-after", "3s", "--pg-bin", m.bin},
+	})
+	noError(t, err)
+	t.Cleanup(func() {
+		noError(t, c.KillMachine())
+		if t.Failed() {
+			log := c.Log()
+			t.Logf("log of the copy at %s:\n%s", c.Address, log[max(0, len(log)-12000):])
+		}
+	})
+	m.copies = append(m.copies, c)
+	return c
+}
+
+// create returns the holder of a new database with the table of the ledger.
+func (m *managed) create() *primarytest.Copy {
+	c := m.newCopy()
+	noError(m.t, c.Start(c.CreateArgs()...))
+	m.awaitHolder(c)
+	m.must(ledger.CreateTable)
+	return c
+}
+
+func (m *managed) addSpare() *primarytest.Copy {
+	c := m.newCopy()
+	m.startSpare(c)
+	return c
+}
+
+func (m *managed) startSpare(c *primarytest.Copy, args ...string) {
+	m.t.Helper()
+	noError(m.t, c.Start(args...))
+	m.awaitView("the copy is a spare", func(v *pb.PrimaryView) bool {
+		return slices.ContainsFunc(v.Spares, func(x *pb.PrimaryCopy) bool { return x.Address == c.Address && x.Problem == "" })
+	})
+}
+
+// node returns one that is running.
+func (m *managed) node() *nodetest.Node {
+	for _, n := range m.nodes {
+		select {
+		case <-n.Done():
+		default:
+			return n
+		}
+	}
+	return m.nodes[0]
+}
+
+func (m *managed) awaitView(what string, ok func(*pb.PrimaryView) bool) (view *pb.PrimaryView) {
+	m.t.Helper()
+	client, err := m.node().Client()
+	noError(m.t, err)
+	defer client.Close()
+	eventually(m.t, what, func() (bool, string) {
+		var err error
+		view, err = client.WatchPrimary(withPatience(m.t), &pb.WatchPrimaryRequest{})
+		return err == nil && ok(view), fmt.Sprint(view, err)
+	})
+	return view
+}
+
+// awaitHolder waits until the nodes follow a copy's server, and returns its directory.
+func (m *managed) awaitHolder(c *primarytest.Copy) string {
+	m.t.Helper()
+	view := m.awaitView("the copy at "+c.Address+" runs the primary", func(v *pb.PrimaryView) bool {
+		return v.Holder.GetAddress() == c.Address && v.Followed != ""
+	})
+	m.commitOn(primarytest.URL(c))
+	return view.Followed
+}
+
+func (m *managed) commitOn(url string) {
+	m.t.Helper()
+	eventually(m.t, "the primary commits", func() (bool, string) {
+		ctx, cancel := context.WithTimeout(m.t.Context(), 5*time.Second)
+		defer cancel()
+		_, err := pgtest.Query(ctx, url, "select lo_create(0)")
+		return err == nil, fmt.Sprint(err)
+	})
+}
+
+func (m *managed) url() string { return primarytest.URL(m.copies...) }
+
+// must runs statements on the primary.
+func (m *managed) must(statements ...string) {
+	m.t.Helper()
+	ctx := withPatience(m.t)
+	conn, err := ledger.Dial(m.url())(ctx)
+	noError(m.t, err)
+	defer conn.Close(ctx)
+	for _, sql := range statements {
+		_, err := conn.Exec(ctx, sql)
+		noError(m.t, err)
+	}
+}
+
+// startLoad runs clients that commit, and returns the function that stops them.
+func (m *managed) startLoad() (stop func()) {
+	clients := ledger.NewClients(m.t.Context())
+	m.t.Cleanup(clients.Stop)
+	for range 2 {
+		clients.Go(ledger.Dial(m.url()), 5*time.Millisecond, m.ledger.Record(ledger.Insert))
+	}
+	return clients.Stop
+}
+
+// wantCommits waits for more commits of the load, and requires all so far.
+func (m *managed) wantCommits() {
+	m.t.Helper()
+	before := m.ledger.Len()
+	eventually(m.t, "the load commits", func() (bool, string) { return m.ledger.Len() >= before+20, "" })
+	m.wantLedger()
+}
+
+func (m *managed) wantLedger() {
+	m.t.Helper()
+	commits := m.ledger.Commits()
+	var rows ledger.Rows
+	eventually(m.t, "the primary answers", func() (bool, string) {
+		ctx, cancel := context.WithTimeout(m.t.Context(), 10*time.Second)
+		defer cancel()
+		var err error
+		rows, err = ledger.Read(ctx, m.url(), ledger.SelectRows)
+		return err == nil, fmt.Sprint(err)
+	})
+	if missing := rows.Missing(commits); len(missing) > 0 {
+		m.t.Fatalf("%d of %d confirmed commits are lost, first %+v", len(missing), len(commits), missing[0])
+	}
+}
+
+func (m *managed) awaitLog(c *primarytest.Copy, text string) {
+	m.t.Helper()
+	eventually(m.t, "the copy says "+text, func() (bool, string) { return strings.Contains(c.Log(), text), "" })
+}
+
+func (m *managed) awaitDirectories(c *primarytest.Copy, n int) {
+	m.t.Helper()
+	eventually(m.t, fmt.Sprintf("the copy has %d directories", n), func() (bool, string) { return len(c.Directories()) == n, fmt.Sprint(c.Directories()) })
+}
+
+// killProcess kills a descendant of a copy whose command line has a text.
+func (m *managed) killProcess(c *primarytest.Copy, text string) {
+	m.t.Helper()
+	pids := c.Processes(text)
+	if len(pids) == 0 {
+		m.t.Fatalf("the copy has no process with %q", text)
+	}
+	noError(m.t, syscall.Kill(pids[len(pids)-1], syscall.SIGKILL))
+}
+
+// awaitOtherDirectory waits until the nodes follow another directory than one, and returns its copy.
+func (m *managed) awaitOtherDirectory(old string) (holder *primarytest.Copy, directory string) {
+	m.t.Helper()
+	view := m.awaitView("a successor is followed", func(v *pb.PrimaryView) bool { return v.Holder != nil && v.Followed != "" && v.Followed != old })
+	holder = m.copies[slices.IndexFunc(m.copies, func(c *primarytest.Copy) bool { return c.Address == view.Holder.Address })]
+	return holder, m.awaitHolder(holder)
+}
+
+func TestPrimaryFailsOver(t *testing.T) {
+	t.Parallel()
+	m := newManaged(t, 1)
+	first := m.create()
+	second := m.addSpare()
+	m.startLoad()
+	m.must(createPhysicalSlot, "alter system set work_mem = '7MB'")
+	m.awaitLog(first, "holder: postgresql://postgres@")
+
+	noError(t, first.Stop())
+	m.awaitHolder(second)
+	want(t, m.url(), userSlots, "replica")
+	want(t, m.url(), "show work_mem", "7MB")
+	m.wantCommits()
+	m.startSpare(first)
+	m.awaitDirectories(first, 0)
+
+	noError(t, second.KillMachine())
+	directory := m.awaitHolder(first)
+	m.wantCommits()
+
+	m.killProcess(first, "checkpointer")
+	m.awaitOtherDirectory(directory)
+	m.wantCommits()
+	m.awaitDirectories(first, 1)
+	shows(t, m.node(), 0, "status", "^holder .*"+first.Address, `ANY 1 \("node1"\)`, "^last failover .*after a failure")
+	eventually(t, "one lease is left", func() (bool, string) {
+		status := m.node().Must(t, "status")
+		return strings.Count(status, "\nlease") == 1, status
+	})
+}

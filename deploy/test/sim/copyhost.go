@@ -1,0 +1,326 @@
+package sim
+
+// This file has the machines on which "everpage primary" runs. The command is the real one, over simulated directories.
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"everpage/cluster/link"
+	"everpage/cmd/primary"
+	"everpage/cmd/takeover"
+	"everpage/deploy/test/sim/simnet"
+	"everpage/pageapi"
+	"everpage/wal/pg"
+)
+
+// copyHost is the machine of one copy. Only the script's goroutine starts and stops its process.
+type copyHost struct {
+	managed  *managed
+	name     string
+	ip       string
+	process  *copyProcess // nil until it is first started
+	startDue bool         // once the process has shut down
+
+	slowBy atomic.Int64 // the percentage by which its clock takes longer
+
+	mu          sync.Mutex
+	directories []*directory
+}
+
+// directory is the data directory of an unattended take-over.
+type directory struct {
+	*takeOver
+	host   *copyHost
+	forced bool // an administrator has accepted the loss of commits
+
+	shutdown atomic.Uint64 // as in primary.Directory
+	answers  atomic.Bool   // its server admits clients
+	mayLag   atomic.Bool   // its machine has frozen or drifted since the server started, so that may answer for too long
+}
+
+// copyProcess is one run of the command. It implements primary.Machine.
+type copyProcess struct {
+	*copyHost
+	network *simnet.Host
+	cancel  context.CancelFunc
+	done    chan struct{}
+
+	terminated bool // by the script
+
+	state  sync.Mutex // guards the following
+	killed bool
+	thawed chan struct{} // nil unless the machine is frozen
+	server *copyServer   // the last one
+}
+
+var errKilled = errors.New("the copy was killed")
+
+func (h *copyHost) isRunning() bool {
+	if h.process == nil || h.process.isKilled() {
+		return false
+	}
+	select {
+	case <-h.process.done:
+		return false
+	default:
+		return true
+	}
+}
+
+// start is deferred while the last process is shutting down.
+func (h *copyHost) start() {
+	h.startDue = h.isRunning() && h.process.terminated
+	if h.isRunning() {
+		return
+	}
+	s := h.managed.source
+	ctx, cancel := context.WithCancel(s.w.ctx)
+	p := &copyProcess{copyHost: h, network: s.w.network.Host(h.ip), cancel: cancel, done: make(chan struct{})}
+	h.process = p
+	servers := addresses(s.w.machines)
+	options := primary.Options{
+		Name: h.name, Address: h.ip + serverPort, Period: primary.DefaultPeriod, Machine: p, Log: s.w.log.With("at", h.name),
+		Connect:  func() (*pageapi.Client, error) { return p.connect(servers) },
+		Announce: func(primary.Announcement) {},
+	}
+	h.managed.processes.Go(func() {
+		defer close(p.done)
+		err := primary.Run(ctx, options)
+		options.Log.Info("SIM copy exited", "error", err) // heal starts it again, as a service manager would
+	})
+}
+
+func (p *copyProcess) connect(servers []string) (*pageapi.Client, error) {
+	s := p.managed.source
+	dialer := &link.Dialer{Network: p.network, Plain: func(string) bool { return s.w.isInsecure }, Own: s.w.copyCertificate.Load}
+	client, err := pageapi.NewClientWith(servers, dialer)
+	if err == nil {
+		client.UseSource(s.name)
+	}
+	return client, err
+}
+
+// terminate is SIGTERM. It does not wait.
+func (h *copyHost) terminate() {
+	if h.isRunning() {
+		h.process.terminated = true
+		h.process.cancel()
+	}
+}
+
+// crash cuts the power. The process cannot be killed, so it loses its network and its machine, and ends unseen.
+func (h *copyHost) crash() {
+	h.startDue = false
+	if !h.isRunning() {
+		return
+	}
+	p := h.process
+	p.network.PowerOff()
+	p.state.Lock()
+	p.killed = true
+	p.state.Unlock()
+	h.crashServer()
+	h.thaw()
+	p.cancel()
+}
+
+func (h *copyHost) kill() {
+	h.crash()
+	h.managed.source.w.network.Host(h.ip) // the machine is up at once
+}
+
+func (h *copyHost) loseDisk() {
+	h.crash()
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.directories = nil
+}
+
+func (h *copyHost) crashServer() {
+	if server := h.lastServer(); server != nil {
+		server.exit()
+	}
+}
+
+func (h *copyHost) lastServer() *copyServer {
+	if h.process == nil {
+		return nil
+	}
+	h.process.state.Lock()
+	defer h.process.state.Unlock()
+	return h.process.server
+}
+
+// freeze suspends the machine. Its goroutines go on, but nothing that they do takes effect until it thaws.
+func (h *copyHost) freeze() {
+	if !h.isRunning() {
+		return
+	}
+	p := h.process
+	p.state.Lock()
+	if p.thawed == nil {
+		p.thawed = make(chan struct{})
+	}
+	p.state.Unlock()
+	p.network.Suspend(true)
+	if server := h.lastServer(); server != nil {
+		server.directory.mayLag.Store(true)
+		server.apply()
+	}
+}
+
+func (h *copyHost) thaw() {
+	if h.process == nil {
+		return
+	}
+	p := h.process
+	p.state.Lock()
+	thawed := p.thawed
+	p.thawed = nil
+	p.state.Unlock()
+	if thawed == nil {
+		return
+	}
+	p.network.Suspend(false)
+	if server := h.lastServer(); server != nil { // it runs before the command can pause it
+		server.apply()
+		_, _ = server.directory.successor.Commit() // it may be paused or stopped
+	}
+	close(thawed)
+}
+
+func (p *copyProcess) isKilled() bool {
+	p.state.Lock()
+	defer p.state.Unlock()
+	return p.killed
+}
+
+func (p *copyProcess) isFrozen() bool {
+	p.state.Lock()
+	defer p.state.Unlock()
+	return p.thawed != nil
+}
+
+// proceed waits while the machine is frozen, and fails if the process is gone.
+func (p *copyProcess) proceed() error {
+	p.state.Lock()
+	thawed := p.thawed
+	p.state.Unlock()
+	if thawed != nil {
+		<-thawed
+	}
+	if p.isKilled() {
+		return errKilled
+	}
+	return nil
+}
+
+// Directories implements primary.Machine.
+func (p *copyProcess) Directories() (list []primary.Directory, _ error) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for _, d := range p.directories {
+		list = append(list, primary.Directory{ID: d.id, Shutdown: pg.LSN(d.shutdown.Load())})
+	}
+	return list, nil
+}
+
+func (h *copyHost) directory(id string) *directory {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if i := slices.IndexFunc(h.directories, func(d *directory) bool { return d.id == id }); i >= 0 {
+		return h.directories[i]
+	}
+	return nil
+}
+
+// HasHeldDatabase implements primary.Machine.
+func (p *copyProcess) HasHeldDatabase() bool { return true }
+
+// Check implements primary.Machine.
+func (p *copyProcess) Check(context.Context, *pageapi.Client) error { return p.proceed() }
+
+// Seed implements primary.Machine. No copy has the option that needs it.
+func (p *copyProcess) Seed(context.Context, string) (primary.Seed, error) {
+	return nil, errors.ErrUnsupported
+}
+
+// Deliver implements primary.Machine. A simulated server has no files to pass on.
+func (p *copyProcess) Deliver(context.Context, string) error { return p.proceed() }
+
+// Write implements primary.Machine.
+func (p *copyProcess) Write(ctx context.Context, command *takeover.TakeOver, _ string, at pageapi.Position) error {
+	m := p.managed
+	t := &takeOver{source: m.source, id: command.ID, ip: p.ip, fence: command.Fence}
+	if command.HasTarget {
+		t.target = &at
+	}
+	ctx, cancel := context.WithTimeout(ctx, commandTimeout)
+	defer cancel()
+	if err := t.writeDirectory(ctx, command.Admin); err != nil {
+		return err
+	}
+	if err := p.proceed(); err != nil {
+		return err
+	}
+	d := &directory{takeOver: t, host: p.copyHost, forced: m.isForced(command.Order)}
+	t.successor = t.newSuccessor(newAddress)
+	m.source.servers.add(t.successor)
+	m.add(d)
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.directories = append(p.directories, d)
+	return nil
+}
+
+// Start implements primary.Machine.
+func (p *copyProcess) Start(_ context.Context, id, setting string) (primary.Server, error) {
+	if err := p.proceed(); err != nil {
+		return nil, err
+	}
+	d := p.directory(id)
+	if d == nil {
+		return nil, fmt.Errorf("directory %s does not exist", id)
+	}
+	server := &copyServer{process: p, directory: d, exited: make(chan struct{})}
+	server.Require(setting)
+	p.state.Lock()
+	defer p.state.Unlock()
+	if p.killed {
+		return nil, errKilled
+	}
+	if err := d.successor.Restart(p.network); err != nil {
+		return nil, err
+	}
+	d.successor.Continue()
+	d.shutdown.Store(0)
+	d.mayLag.Store(false)
+	d.answers.Store(true)
+	p.server = server
+	return server, nil
+}
+
+// Remove implements primary.Machine.
+func (p *copyProcess) Remove(_ context.Context, id string) error {
+	if err := p.proceed(); err != nil {
+		return err
+	}
+	if d := p.directory(id); d != nil {
+		p.managed.checkRemoval(d)
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.directories = slices.DeleteFunc(p.directories, func(d *directory) bool { return d.id == id })
+	return nil
+}
+
+// lateness returns how much later than it should a slow clock pauses the server.
+func (h *copyHost) lateness() time.Duration {
+	return primary.DefaultPeriod * time.Duration(h.slowBy.Load()) / 100
+}

@@ -1,0 +1,73 @@
+package sim
+
+// This file draws the events of a source whose primary "everpage primary" runs.
+
+import "fmt"
+
+// manage hands the default source over. Its primary then gets no command of an operator, but orders to fail over.
+func (g *generator) manage() {
+	g.copies = choose(g, 1, 2, 2, 2, 3)
+	g.add("manage copies=%d", g.copies)
+}
+
+func (g *generator) isManaged(source string) bool { return g.copies > 0 && source == "" }
+
+func (g *generator) someCopies() string {
+	return choose(g, "holder", "holder", "holder", "holder", "spares", "copies", fmt.Sprint("copy", 1+g.IntN(g.copies)))
+}
+
+// copyFault mostly lets the failover begin, so that the next events meet it.
+func (g *generator) copyFault() {
+	copies := g.someCopies()
+	switch g.IntN(12) {
+	case 0, 1:
+		g.add("crash-server holder")
+	case 2:
+		g.add("freeze %s", copies)
+	case 3:
+		g.add("drift %s by=%d", copies, choose(g, 5, 10, 50, 300))
+		g.cutCopy(copies)
+	case 4, 5:
+		g.cutCopy(copies)
+	case 6:
+		g.add("try fail-over%s", choose(g, "", "", "", " force", " target"))
+	default:
+		g.add("%s %s", choose(g, "stop-copy", "stop-copy", "kill-copy", "crash-copy", "lose-copy"), copies)
+	}
+	g.add("wait %s", choose(g, "15ms", "300ms", "2s", "9s", "10300ms", "12s", "25s"))
+	if g.oneIn(2) {
+		g.add("mend-copies")
+	}
+}
+
+func (g *generator) cutCopy(copies string) {
+	nodes := choose(g, "all", "all", g.node(), g.node()+","+g.node())
+	switch g.IntN(4) {
+	case 0:
+		g.add("block %s %s", copies, nodes)
+	case 1:
+		g.add("block %s %s", nodes, copies)
+	default:
+		g.add("partition %s %s", copies, nodes)
+	}
+}
+
+// minority is a round after which a primary must return, although a node stays down.
+func (g *generator) minority() {
+	g.add("heal")
+	g.add("busy")
+	if g.nodes >= 3 && !g.fewDirect {
+		g.add("crash %s", g.node())
+	}
+	for range 1 + g.IntN(4) {
+		g.copyFault()
+	}
+	g.add("mend-network")
+	g.add("mend-copies")
+	g.add("await-commit 3m")
+	g.add("crash-copy holder")
+	if g.copies == 1 {
+		g.add("mend-copies")
+	}
+	g.add("await-commit 3m")
+}

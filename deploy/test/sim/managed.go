@@ -1,0 +1,312 @@
+package sim
+
+// This file has a source whose primary "everpage primary" runs: its events, its checks, and the little that an operator does.
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"everpage/deploy/test/sim/simpg"
+	"everpage/pageapi"
+	pb "everpage/pageapi/pagepb/everpage/v1"
+)
+
+// managed has the copies of a source. Only the script's goroutine uses the fields before mu.
+type managed struct {
+	source    *source
+	hosts     []*copyHost
+	processes sync.WaitGroup
+
+	// mayBeRefused is true if commits or pages may have been only on the holder, since the cluster last healed.
+	mayBeRefused bool
+	refusedSince time.Time // while there is no holder
+	followed     int       // take-overs
+
+	mu          sync.Mutex
+	directories []*directory // all that were written, oldest first
+	forced      []string     // the IDs of such orders
+}
+
+// manage starts copies, and hands the primary over to them.
+func (w *world) manage(a *arguments) {
+	s := a.source()
+	m := &managed{source: s}
+	for i := range a.number(a.option("copies", "2")) {
+		ip := fmt.Sprintf("127.79.%d.%d", slices.Index(w.sources, s)+1, i+1)
+		m.hosts = append(m.hosts, &copyHost{managed: m, name: fmt.Sprint("copy", i+1), ip: ip})
+	}
+	s.managed = m
+	m.restart()
+	w.must(w.admin(s.name, func(ctx context.Context, admin pb.AdminServiceClient) error {
+		_, err := admin.HandOver(ctx, &pb.HandOverRequest{})
+		return err
+	}))
+	old := s.primary()
+	old.BeginShutdown()
+	for !old.IsDelivered() {
+		time.Sleep(10 * time.Millisecond)
+	}
+	old.stop()
+	w.heal()
+}
+
+// managed reads the option source=NAME.
+func (a *arguments) managed() *managed {
+	m := a.source().managed
+	if m == nil {
+		a.w.failf("the last event requires manage")
+	}
+	return m
+}
+
+// hostsNamed takes copy1 and so on, holder, spares, or copies for all.
+func (m *managed) hostsNamed(name string) []*copyHost {
+	isHolder := func(h *copyHost) bool {
+		server := h.lastServer()
+		return server != nil && !server.hasExited()
+	}
+	return slices.DeleteFunc(slices.Clone(m.hosts), func(h *copyHost) bool {
+		switch name {
+		case "copies":
+			return false
+		case "holder":
+			return !isHolder(h)
+		case "spares":
+			return isHolder(h)
+		}
+		return h.name != name
+	})
+}
+
+func isCopyName(name string) bool {
+	return name == "holder" || name == "spares" || strings.HasPrefix(name, "cop")
+}
+
+func eachCopy(action func(*copyHost)) func(*world, *arguments) {
+	return func(_ *world, a *arguments) {
+		m := a.managed()
+		for _, h := range m.hostsNamed(a.next()) {
+			action(h)
+		}
+	}
+}
+
+func (w *world) drift(a *arguments) {
+	percent := a.number(a.option("by", "10"))
+	eachCopy(func(h *copyHost) { h.slowBy.Store(int64(percent)) })(w, a)
+}
+
+// restart mends the machines, and starts the copies that do not run.
+func (m *managed) restart() {
+	for _, h := range m.hosts {
+		h.slowBy.Store(0)
+		h.thaw()
+		h.start()
+	}
+}
+
+func (m *managed) startDue() {
+	for _, h := range m.hosts {
+		if h.startDue {
+			h.start()
+		}
+	}
+}
+
+func (m *managed) close() {
+	for _, h := range m.hosts {
+		h.crash()
+	}
+}
+
+// orderFailover is "everpage history fail-over". It does not wait.
+func (w *world) orderFailover(a *arguments) error {
+	m := a.managed()
+	order := &pb.FailoverOrder{Force: a.flag("force")}
+	if a.flag("target") {
+		_, at, err := m.source.newestReadable()
+		if err != nil {
+			return err
+		}
+		order.Branch, order.Lsn = at.Branch, uint64(at.LSN)
+	}
+	return m.order(order)
+}
+
+func (m *managed) order(order *pb.FailoverOrder) error {
+	order.Id = rand.Text()
+	if order.Force || order.Lsn != 0 {
+		m.mu.Lock()
+		m.forced = append(m.forced, order.Id)
+		m.mu.Unlock()
+	}
+	return m.source.w.admin(m.source.name, func(ctx context.Context, admin pb.AdminServiceClient) error {
+		_, err := admin.OrderFailover(ctx, &pb.OrderFailoverRequest{Order: order})
+		return err
+	})
+}
+
+func (m *managed) isForced(order string) bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return slices.Contains(m.forced, order)
+}
+
+func (m *managed) add(d *directory) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.directories = append(m.directories, d)
+}
+
+func (m *managed) allDirectories() []*directory {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return slices.Clone(m.directories)
+}
+
+// allowRefusal records that the holder alone may have something. m may be nil.
+func (m *managed) allowRefusal() {
+	if m != nil {
+		m.mayBeRefused = true
+	}
+}
+
+func (m *managed) view() (view *pb.PrimaryView, err error) {
+	err = m.source.w.command(m.source.name, func(ctx context.Context, client *pageapi.Client) error {
+		view, err = client.WatchPrimary(ctx, &pb.WatchPrimaryRequest{})
+		return err
+	})
+	return view, err
+}
+
+// settle is a part of heal. It returns nil once the nodes follow a holder's server. The operator only overrides a lasting
+// refusal that the faults justify.
+func (m *managed) settle() error {
+	const patience = 90 * time.Second
+	m.restart()
+	view, err := m.view()
+	if err != nil {
+		return err
+	}
+	if view.Holder != nil || view.Refusal == "" {
+		m.refusedSince = time.Time{}
+	} else if m.refusedSince.IsZero() {
+		m.refusedSince = time.Now()
+	} else if m.mayBeRefused && time.Since(m.refusedSince) > patience && view.Order == nil {
+		m.source.w.log.Info("SIM overriding a refusal", "refusal", view.Refusal)
+		return errors.Join(errors.New(view.Refusal), m.order(&pb.FailoverOrder{Force: true}))
+	}
+	i := slices.IndexFunc(m.allDirectories(), func(d *directory) bool { return d.id == view.Followed })
+	if view.Holder == nil || view.Order != nil || i < 0 {
+		return fmt.Errorf("no copy runs the primary: %v", view)
+	}
+	followed := m.allDirectories()[i]
+	followed.successor.followed.Store(true)
+	m.check()
+	m.source.current.Store(followed.successor)
+	return nil
+}
+
+// awaitCommit requires that some server confirms a new commit in time.
+func (w *world) awaitCommit(a *arguments) {
+	m := a.managed()
+	limit := a.duration(a.next())
+	began := time.Now()
+	w.await("a commit", limit, func() error {
+		m.startDue()
+		if !slices.ContainsFunc(m.confirmed(), func(c *simpg.Commit) bool { return c.Time.After(began) }) {
+			view, err := m.view()
+			return errors.Join(fmt.Errorf("none is confirmed: %v", view), err)
+		}
+		return nil
+	})
+}
+
+// confirmed returns the commits that have waited for nodes, and have returned to their clients.
+func (m *managed) confirmed() []*simpg.Commit {
+	return m.source.ledger.commits(func(c *simpg.Commit) bool {
+		standbys, _ := c.Acknowledged()
+		return len(standbys) > 0
+	})
+}
+
+// check runs after each event. It makes the newest successor that was followed the primary, and requires that all confirmed
+// commits are one history, but for those that an administrator has given up.
+func (m *managed) check() {
+	s := m.source
+	var forced []*directory
+	for _, d := range m.allDirectories() {
+		if !d.successor.followed.Load() {
+			continue
+		}
+		if d.replaced == nil {
+			d.replaced = s.current.Swap(d.successor)
+			m.followed++
+			s.ledger.fork(d.restore.Last)
+			s.w.log.Info("SIM successor is followed", "id", d.id, "timeline", d.timeline, "after", describe(d.restore.Last))
+		}
+		if d.forced {
+			forced = append(forced, d)
+		}
+	}
+	confirmed := slices.DeleteFunc(m.confirmed(), func(c *simpg.Commit) bool {
+		return slices.ContainsFunc(forced, func(d *directory) bool { return c.Timeline < d.timeline && !descends(d.restore.Last, c) })
+	})
+	if len(confirmed) == 0 {
+		return
+	}
+	newest := slices.MaxFunc(confirmed, func(a, b *simpg.Commit) int { return a.Number - b.Number })
+	history := map[*simpg.Commit]bool{}
+	for c := newest; c != nil; c = c.Parent {
+		history[c] = true
+	}
+	for _, c := range confirmed {
+		if !history[c] {
+			s.w.failf("%s and %s were both confirmed, but no history has both", describe(c), describe(newest))
+		}
+	}
+}
+
+// descends reports whether a commit is another one, or follows it.
+func descends(c, ancestor *simpg.Commit) bool {
+	for c.Number > ancestor.Number {
+		c = c.Parent
+	}
+	return c == ancestor
+}
+
+// checkSoleAnswer requires that no other server answers when one has just confirmed a commit. It may run in any goroutine.
+func (m *managed) checkSoleAnswer(c *simpg.Commit) {
+	for _, d := range m.allDirectories() {
+		if d.timeline < c.Timeline && d.successor.followed.Load() && d.answers.Load() && !d.mayLag.Load() {
+			m.source.w.failf("a node has acknowledged %s while %s still answers on timeline %d", describe(c), d.host.name, d.timeline)
+		}
+	}
+}
+
+// checkRemoval requires that a directory with confirmed commits has a successor. It may run in any goroutine.
+func (m *managed) checkRemoval(d *directory) {
+	hasConfirmed := slices.ContainsFunc(m.confirmed(), func(c *simpg.Commit) bool { return c.Timeline == d.timeline })
+	isSuccessor := func(other *directory) bool { return other.timeline > d.timeline }
+	if hasConfirmed && !slices.ContainsFunc(m.allDirectories(), isSuccessor) {
+		m.source.w.failf("%s deletes the directory of timeline %d, which has no successor", d.host.name, d.timeline)
+	}
+}
+
+// printCopies prints who holds the lock, and how many take-overs the nodes have followed.
+func (w *world) printCopies(a *arguments) []string {
+	m := a.managed()
+	view, err := m.view()
+	w.must(err)
+	line := fmt.Sprintf("take-overs: %d; has a holder: %t", m.followed, view.Holder != nil)
+	if view.Refusal != "" {
+		line += "; refusal: " + withoutVariables(view.Refusal)
+	}
+	return []string{line}
+}
