@@ -25,7 +25,7 @@ RUN apt-get update && apt-get install -y --no-install-recommends --no-upgrade ca
 COPY --from=build /everpage /usr/bin/everpage
 USER 65532
 VOLUME /var/lib/everpage /var/lib/everpage-clones
-EXPOSE 5430 5431 5433 5480 5481 5481/udp 8430
+EXPOSE 5430 5431 5432 5433 5480 5481 5481/udp 8430
 STOPSIGNAL SIGTERM
 HEALTHCHECK --start-period=10m CMD ["everpage", "status", "--timeout", "5s"]
 # tini reaps the processes of clones, which outlive the commands that start them.

@@ -9,8 +9,8 @@ usage: $0 COMMAND
 
   start          start everything on free ports, read a page, and print a link to the console
   start --disk SIZE
-                 likewise, with an object store, and a mounted primary that stays within SIZE (at least 192MB)
-  move           stop that primary, and let one in a new directory take over
+                 likewise, but the database lives on the nodes: "everpage primary" runs it within SIZE, with a spare
+  move           stop that primary, so that the spare takes over, and start a new spare
   console        print a new link to the console; each works once, within a minute
   status         show the processes and the nodes
   servers        print the nodes' addresses, for --server or EVERPAGE_SERVER
@@ -122,7 +122,16 @@ await() {
 # The cluster
 
 client() { "$everpage" --server "$(servers)" "$@"; }
-sql() { "$bin/psql" -qAtX -h "$dir/socket" -p "$(port primary)" -U postgres -c "$1" postgres; }
+sql() { "$bin/psql" -qAtX -c "$1" "$(url)"; }
+
+# url prints a connection string that finds the primary.
+url() {
+	if has_limit; then
+		echo "postgresql://postgres@$(address primary),$(address primary2)/postgres?target_session_attrs=read-write&connect_timeout=2"
+	else
+		echo "postgresql://postgres@$(address primary)/postgres"
+	fi
+}
 
 # quietly COMMAND… runs a command of Everpage, whose output goes to COMMAND.log and is shown only if it fails.
 quietly() {
@@ -180,63 +189,61 @@ max_wal_senders = 20
 max_replication_slots = 20
 max_slot_wal_keep_size = 10GB
 END
-	if has_limit; then
-		printf '%s\n' 'max_wal_size = 32MB' 'min_wal_size = 32MB' 'max_slot_wal_keep_size = 1GB' >>"$dir/primary/postgresql.conf"
-	fi
 }
 
-# start_primary DATA starts the server.
-start_primary() {
-	echo "$1" >"$dir/data"
-	background primary "${as_account[@]}" "$bin/postgres" -D "$1"
-	await primary "the primary" sql 'SELECT 1'
-}
+start_pgbench() { background pgbench "$bin/pgbench" -n -c 2 -R 50 -T 86400 -P 60 "$(url)"; }
+load_tables() { "$bin/pgbench" -i -q -s "$scale" "$(url)" >"$dir/pgbench.log" 2>&1; }
 
-start_pgbench() {
-	background pgbench "$bin/pgbench" -h "$dir/socket" -p "$(port primary)" -U postgres -n -c 2 -R 50 -T 86400 -P 60 postgres
-}
+# A database on the nodes. Its two copies are the processes primary and primary2; either may be the spare.
 
 has_limit() { [ -s "$dir/limit" ]; }
-restore() { client restore "$@" --clones "$dir/clones" --quiet; }
+has_role() { client status | grep "^$1 .* at $(address "$2")\$"; }
+has_any_role() { has_role holder "$1" || has_role spare "$1"; }
+is_serving() { has_role holder "$1" && grep '^holder: ' "$dir/$1.log" && sql 'SELECT 1'; }
 
-# remove_mount DATA gives up a mounted directory, and deletes it.
-remove_mount() {
-	restore "$1" --unmount --force >>"$dir/restore.log" 2>&1 || ! mountpoint -q "$1" || fail "$(tail -n 1 "$dir/restore.log")"
-	rm -rf "$1" "$1.everpage"
+start_copy() {
+	local user=()
+	[ "$(id -u)" != 0 ] || user=(--user "$account")
+	: >"$dir/$1.log"
+	background "$1" "$everpage" primary "$dir/$1" --disk "$(cat "$dir/limit")" --create --advertise "$(address "$1")" \
+		--server "$(servers)" --token-file "$dir/token" --pg-bin "$bin" "${user[@]}" -- -k '' -c "hba_file=$dir/pg_hba.conf"
+	await "$1" "the nodes to list it" has_any_role "$1"
 }
 
-remove_mounts() {
-	local stored
-	for stored in "$dir"/mounts/*.everpage; do
-		[ ! -d "$stored" ] || remove_mount "${stored%.everpage}"
-	done
-}
-
-# take_over replaces the primary with one in the next of the directories mounts/primary1, mounts/primary2 and so on.
-take_over() {
-	local old new
-	old=$(cat "$dir/data")
-	new=$dir/mounts/primary$((${old##*/primary} + 1))
-	install -d -o "$account" -g "$(id -g "$account")" "$dir/mounts"
-	terminate primary INT
-	if ! restore "$new" --in-place --take-over --mount --disk "$(cat "$dir/limit")" >"$dir/restore.log" 2>&1; then
-		start_primary "$old"
-		fail "the primary stays in $old: $(cat "$dir/restore.log")"
-	fi
-	start_primary "$new"
-	make_synchronous # the successor has the settings that the nodes captured last, which may lack this one
-	await primary "the nodes to follow it" synchronous
-	[ "$old" = "$dir/primary" ] || remove_mount "$old"
-	echo "the primary runs in $new, within $(cat "$dir/limit")"
+create_database() {
+	echo 'host all,replication all 127.0.0.1/32 trust' >"$dir/pg_hba.conf"
+	chmod 644 "$dir/pg_hba.conf"
+	(umask 077 && client cert token db >"$dir/token")
+	start_copy primary
+	await primary "the database" is_serving primary
+	start_copy primary2
 }
 
 move() {
+	local name old=primary new=primary2
 	has_limit || fail "only a primary with a limit can move; stop the cluster, and run: $0 start --disk 256MB"
 	(($(running_nodes) >= 2)) || fail "a move needs at least two running nodes; start another with: $0 restart NODE"
 	use_postgres "$(cat "$dir/programs")"
+	for name in primary primary2; do
+		alive "$name" || start_copy "$name"
+	done
+	if has_role holder primary2 >/dev/null; then
+		old=primary2 new=primary
+	fi
 	terminate pgbench TERM
-	take_over
+	terminate "$old" TERM
+	await "$new" "the spare to take over" is_serving "$new"
+	start_copy "$old"
 	start_pgbench
+	echo "the primary runs in $dir/$new, within $(cat "$dir/limit")"
+}
+
+# remove_mounts unmounts what a killed copy has left.
+remove_mounts() {
+	local data
+	for data in "$dir"/primary*/data-*.everpage; do
+		umount -l "${data%.everpage}" 2>/dev/null || fusermount3 -uz "${data%.everpage}" 2>/dev/null || true
+	done
 }
 
 start_node() {
@@ -296,9 +303,6 @@ running_nodes() {
 	echo "$count"
 }
 
-# synchronous reports whether all running nodes confirm commits.
-synchronous() { [ "$(sql "SELECT count(*) FROM pg_stat_replication WHERE sync_state = 'quorum'")" = "$(running_nodes)" ]; }
-
 make_synchronous() {
 	sql "ALTER SYSTEM SET synchronous_standby_names = 'ANY 2 (node1, node2, node3)'"
 	sql 'SELECT pg_reload_conf()' >/dev/null
@@ -308,7 +312,7 @@ start() {
 	local limit=${1:-} name lsn programs preferred=5430
 	command -v "$everpage" >/dev/null || fail "$everpage was not found: run make build"
 	if exists; then
-		for name in primary "${nodes[@]}" console; do
+		for name in primary primary2 "${nodes[@]}" console; do
 			! alive "$name" || fail "a cluster is already running in $dir; stop it with: $0 stop"
 		done
 		remove_mounts
@@ -335,28 +339,32 @@ start() {
 	done
 	take_port console 8430
 
-	say "A PostgreSQL primary from $bin on port $(port primary), with pgbench's tables"
-	create_primary
-	start_primary "$dir/primary"
-	"$bin/pgbench" -h "$dir/socket" -p "$(port primary)" -U postgres -i -q -s "$scale" postgres >"$dir/pgbench.log" 2>&1
-
 	say "Three nodes at $(servers), with each page on two of them"
 	for name in "${nodes[@]}"; do
 		start_node "$name"
 	done
-	quietly attach "postgresql://postgres@$(address primary)/postgres" --wait
+
+	if has_limit; then
+		take_port primary2
+		say "A database on the nodes, with a disk of $limit, a spare, and pgbench's tables"
+		create_database
+		load_tables
+		quietly backup now
+		quietly verify
+	else
+		say "A PostgreSQL primary from $bin on port $(port primary), with pgbench's tables"
+		create_primary
+		background primary "${as_account[@]}" "$bin/postgres" -D "$dir/primary"
+		await primary "the primary" sql 'SELECT 1'
+		load_tables
+		quietly attach "$(url)" --wait
+		make_synchronous
+	fi
 	quietly retention set 1d --yes
 	await node1 "the replicas of all shards" replicated
 	client node list
 
 	say "pgbench, whose commits wait for two of the three nodes"
-	make_synchronous
-	if has_limit; then
-		quietly backup now
-		quietly verify
-		await primary "the nodes to confirm commits" synchronous
-		take_over
-	fi
 	lsn=$(sql 'SELECT pg_current_wal_flush_lsn()')
 	start_pgbench
 	echo "pgbench began at LSN $lsn"
@@ -369,6 +377,8 @@ start() {
 	trap - EXIT
 	cat <<END
 
+Connect to the database:
+  psql '$(url)'
 Kill the node that answered, and read the page again:
   $0 kill NODE
   $everpage page get pgbench_branches 0 --lsn $lsn --route --server $(servers)
@@ -382,7 +392,7 @@ END
 
 status() {
 	local name
-	for name in primary "${nodes[@]}" pgbench console; do
+	for name in primary $(! has_limit || echo primary2) "${nodes[@]}" pgbench console; do
 		if alive "$name"; then
 			printf '%-8s process %s, log %s\n' "$name" "$(cat "$dir/$name.pid")" "$dir/$name.log"
 		else
@@ -406,9 +416,15 @@ stop() {
 		for name in "${nodes[@]}"; do
 			alive "$name" || (start_node "$name") || true
 		done
+		for name in primary primary2; do
+			! has_role spare "$name" >/dev/null 2>&1 || terminate "$name" TERM # first, so that it does not take over
+		done
+		terminate primary TERM
+		terminate primary2 TERM
+		remove_mounts
+	else
+		terminate primary QUIT
 	fi
-	terminate primary QUIT
-	remove_mounts
 	for name in "${nodes[@]}"; do
 		terminate "$name" TERM
 	done

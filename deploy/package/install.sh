@@ -44,7 +44,7 @@ zsh_completion=share/zsh/site-functions/_everpage
 fish_completion=share/fish/vendor_completions.d/everpage.fish
 sysusers=lib/sysusers.d/everpage.conf
 units=(everpage.service everpage-clones.service everpage-clones@.service everpage-sql.service everpage-prove.service everpage-prove.timer everpage-prove@.service everpage-prove@.timer
-	everpage-copy.service everpage-copy.timer everpage-part@.service)
+	everpage-copy.service everpage-copy.timer everpage-part@.service everpage-primary.service)
 
 # put FILE PATH copies a file to a path below the prefix.
 put() {

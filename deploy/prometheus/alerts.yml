@@ -228,6 +228,27 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} needs a newer release"
           description: 'The other nodes, or the primary{{ with $labels.source }} of source {{ . }}{{ end }}, write data in a format that this release does not support.'
+      - alert: EverpagePrimaryDown
+        expr: max by (job, source) (everpage_primary_lock_held) == 0
+        for: 1m
+        labels: {severity: page}
+        annotations:
+          summary: 'Source {{ or $labels.source "default" }}: no copy of everpage primary runs the database'
+          description: '`everpage doctor` says why no spare has taken over.'
+      - alert: EverpageFailoverRefused
+        expr: min by (job, source) (everpage_primary_failover_refused) == 1
+        for: 5m
+        labels: {severity: page}
+        annotations:
+          summary: 'Source {{ or $labels.source "default" }}: no spare may take over'
+          description: A successor could lack commits or pages. `everpage doctor` shows the cause.
+      - alert: EverpageSpareLost
+        expr: max by (job, source) (everpage_primary_spares) == 0 and max by (job, source) (max_over_time(everpage_primary_spares[1d])) > 0
+        for: 15m
+        labels: {severity: ticket}
+        annotations:
+          summary: 'Source {{ or $labels.source "default" }}: the primary has no spare any more'
+          description: The database stops if its machine fails. `everpage status` lists the copies.
       - alert: EverpageMountAtRisk
         expr: max by (job, source, holder) (everpage_mount_failed) == 1 or max by (job, source, holder) (everpage_mount_unstored_seconds{role="primary"}) > 60
         for: 2m
