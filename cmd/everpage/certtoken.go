@@ -36,6 +36,5 @@ but cannot delete its history or its backup. A source that does not exist is cre
 		},
 	}
 	c.Flags().StringVar(&source, "source", "", "`name` of the source whose primary the machines run (default: the source named default)")
-	commandLineOnly(c.Flags(), "source")
 	return c
 }
