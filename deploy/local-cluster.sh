@@ -191,7 +191,7 @@ max_slot_wal_keep_size = 10GB
 END
 }
 
-start_pgbench() { background pgbench "$bin/pgbench" -n -c 2 -R 50 -T 86400 -P 60 "$(url)"; }
+start_pgbench() { background pgbench "$bin/pgbench" -n -c 2 -R 50 -T 86400 -P 60 -D "cluster=$dir/" "$(url)"; }
 load_tables() { "$bin/pgbench" -i -q -s "$scale" "$(url)" >"$dir/pgbench.log" 2>&1; }
 
 # A database on the nodes. Its two copies are the processes primary and primary2; either may be the spare.
