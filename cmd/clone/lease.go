@@ -108,7 +108,7 @@ func (k *keeper) dropLease(ctx context.Context) {
 func (k *keeper) endLease(ctx context.Context) (ended bool) {
 	k.source.end()
 	if err := k.releaseMount(ctx); err != nil {
-		k.log.Warn("the clone's pages are still retained", "error", err)
+		k.log.Warn("the mount's pages are still retained", "error", err)
 	}
 	l := k.clone.Lease
 	if l.ID == 0 {

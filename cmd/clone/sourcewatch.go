@@ -57,7 +57,7 @@ func (w *sourceWatch) start(ctx context.Context, k *keeper) {
 			}
 			before := w.report(err)
 			if err != nil && (before == nil || isLost(err) != isLost(before)) {
-				k.log.Warn("the clone's pages cannot be read", "lost", isLost(err), "error", err)
+				k.log.Warn("the mount's pages cannot be read", "lost", isLost(err), "error", err)
 			}
 			if err == nil && (before != nil || moved) {
 				select {

@@ -64,10 +64,24 @@ func (m mount) isSmallPrimary() bool {
 	return m.Report.GetKeepsLimit() && m.isFollowedPrimary()
 }
 
+// isManaged reports whether the mount is that of "everpage primary".
+func (m mount) isManaged() bool { return isManaged(m.deployment) && m.isSmallPrimary() }
+
+// resizing says how to change the mount's limit on its machine.
+func (m mount) resizing() string {
+	if m.isManaged() {
+		return `restart "everpage primary" with another --disk`
+	}
+	return m.remount + " --disk SIZE"
+}
+
 // replacement says how to put the server on the history that the nodes follow.
 func (m mount) replacement() string {
 	if !m.isSmallPrimary() {
 		return "create it again as a new replica; then stop this one, and run on its machine: " + m.giveUp
+	}
+	if m.isManaged() {
+		return `once the nodes stream, run "everpage backup now", and then: everpage history fail-over`
 	}
 	return fmt.Sprintf(`once the nodes stream and commits wait for them, run "everpage backup now", stop the server, and run: `+
 		"everpage restore NEWDIR --in-place --take-over --mount --disk %dMB; then start the server there", m.Report.LimitBytes>>20)
@@ -79,7 +93,7 @@ func (m mount) strandedFault() Fault {
 	if m.History == "lost" {
 		f.Cause = fmt.Sprintf("the history after %s has expired. Only its pages at that LSN are retained", pg.LSN(m.lease.Lsn))
 	}
-	if m.isSmallPrimary() {
+	if m.isSmallPrimary() && !m.isManaged() {
 		f.Cure += ". Or, if all pages fit on its disk: " + m.remount + " --disk all"
 	}
 	return f
@@ -136,7 +150,7 @@ func (m mount) sizeFaults() []Fault {
 		f.Cause = EvictionDelay(r.Usage) + "; " + f.Cause
 	}
 	if behind != "disk" && !m.isClone {
-		f.Cure += "; or raise the limit on its machine: " + m.remount + " --disk SIZE"
+		f.Cure += "; or raise the limit on its machine: " + m.resizing()
 	}
 	return []Fault{f}
 }
@@ -150,7 +164,7 @@ func (m mount) diskFaults() []Fault {
 	f := Fault{
 		Fault: "the disk of " + m.name + " cannot hold its limit", warning: true,
 		Cause: fmt.Sprintf("it uses %s of %s, but only %s are free", pg.PrettySize(r.UsedBytes), pg.PrettySize(r.LimitBytes), pg.PrettySize(r.Usage.FreeBytes)),
-		Cure:  "free space on its file system, or enlarge that; or lower the limit on its machine: " + m.remount + " --disk SIZE",
+		Cure:  "free space on its file system, or enlarge that; or lower the limit on its machine: " + m.resizing(),
 	}
 	if r.Usage.FreeBytes <= r.LimitBytes/100*5 {
 		f.Fault, f.warning = "the disk of "+m.name+" is full", false

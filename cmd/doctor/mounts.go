@@ -199,7 +199,7 @@ func (m mount) faults() (list []Fault) {
 			follows: []outage{{of: theStore}, {theStore, m.deployment.Status.GetLeader()}},
 		})
 	}
-	if m.SilentSeconds >= maxMountSilence.Seconds() {
+	if m.SilentSeconds >= maxMountSilence.Seconds() && !m.isManaged() { // failover reports that no primary is running
 		list = append(list, Fault{
 			Fault: fmt.Sprintf("%s has not reported for %s", name, seconds(m.SilentSeconds)), warning: true,
 			Cause: "it is not mounted, or cannot reach the nodes. Its pages are retained",

@@ -12,6 +12,9 @@ import (
 
 // restoreAdvice says how to get a lost primary back.
 func restoreAdvice(r *Report) string {
+	if isManaged(r) {
+		return `start "everpage primary" on any machine, or read its log if it is running`
+	}
 	limit := sameLimit(r)
 	advice := "restore it (under Docker Compose: docker compose stop db && docker compose run --rm restore): " +
 		`stop its server as "The primary is lost" (docs/lost-primary.md) describes, then run, with a DIR that is new or empty: ` +

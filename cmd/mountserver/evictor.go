@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"syscall"
+	"strings"
 	"time"
 
 	"everpage/cmd/internal/hint"
@@ -258,6 +259,9 @@ func (e *evictor) checkLimit() error {
 
 // raiseLimit says how to do that.
 func (e *evictor) raiseLimit() string {
+	if strings.HasPrefix(e.Origin.Registration.ID, pageapi.DisposableMount) {
+		return `restart "everpage primary" with a higher --disk`
+	}
 	if e.Restore {
 		return fmt.Sprintf(`run "everpage restore %s --remount --disk SIZE"`, hint.Quote(e.Mountpoint))
 	}

@@ -21,7 +21,7 @@ const (
 	leaveTimeout = time.Second
 
 	// A machine is checked again after checkEvery, or after recheckEvery if it had a problem.
-	checkEvery   = 5 * time.Minute
+	checkEvery   = time.Minute
 	recheckEvery = 5 * time.Second
 
 	// A step that fails within stableAfter of the last failure doubles the pause before the next one, up to maxBackoff.
@@ -43,6 +43,8 @@ type runner struct {
 	failedAt  time.Time
 	gaveWayAt time.Time
 	notBefore time.Time // of the next acquisition
+
+	failedStarts int // servers in a row that have ended with errNoStart
 
 	mu        sync.Mutex // guards the following
 	said      string     // the last reason for waiting
@@ -175,6 +177,8 @@ func (r *runner) watch(ctx context.Context, purpose pb.WatchPrimaryRequest_Purpo
 			req.Purpose = pb.WatchPrimaryRequest_PURPOSE_LOOK
 		case r.problem != nil:
 			req.Copy.Problem = r.problem.Error()
+		case r.failedStarts > 1 && time.Since(r.failedAt) < suspectFor:
+			req.Copy.Problem = errNoStart.Error()
 		case time.Since(r.gaveWayAt) < suspectFor:
 			req.Copy.Problem = "too few nodes have reached its last server at " + r.Address
 		}

@@ -19,7 +19,41 @@ var (
 	errExited   = errors.New("its server has exited")
 	errReplaced = errors.New("its server was replaced")
 	errGaveWay  = errors.New("too few nodes reach its server, so it has given way to a spare")
+	errNoStart  = errors.New(`its server has exited before the nodes could stream from it. If the server's log names a setting, ` +
+		`start the command with "-- -c NAME=VALUE", and then correct the setting with ALTER SYSTEM`)
 )
+
+// streamWait is how long a shutdown is postponed while the nodes have yet to connect to a new server. Unless they receive
+// its shutdown checkpoint, a successor gets no replication slots.
+const streamWait = 3 * time.Second
+
+// events is what attend tells supervise.
+type events struct {
+	streamed chan struct{} // is closed once enough nodes have streamed from the server
+	giveWay  chan struct{}
+}
+
+func (e events) hasStreamed() bool {
+	select {
+	case <-e.streamed:
+		return true
+	default:
+		return false
+	}
+}
+
+// streamedOrAfter returns a channel that is closed with e.streamed, or after some time.
+func (e events) streamedOrAfter(wait time.Duration) <-chan struct{} {
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		select {
+		case <-e.streamed:
+		case <-time.After(wait):
+		}
+	}()
+	return done
+}
 
 // serve runs the server of a directory until that has exited, and releases the lock.
 func (r *runner) serve(ctx context.Context, l *lock, id string) error {
@@ -39,13 +73,19 @@ func (r *runner) serve(ctx context.Context, l *lock, id string) error {
 	r.problem = nil
 	r.checkAt = time.Now().Add(checkEvery)
 
-	giveWay := make(chan struct{}, 1)
+	e := events{streamed: make(chan struct{}), giveWay: make(chan struct{}, 1)}
 	attending, stop := context.WithCancel(ctx)
 	var attendant sync.WaitGroup
-	attendant.Go(func() { r.attend(attending, l, id, giveWay) })
+	attendant.Go(func() { r.attend(attending, l, id, e) })
 	defer attendant.Wait()
 	defer stop()
-	return r.supervise(ctx, l, server, giveWay)
+	err = r.supervise(ctx, l, server, e)
+	if errors.Is(err, errExited) && !e.hasStreamed() {
+		r.failedStarts++
+		return errNoStart
+	}
+	r.failedStarts = 0
+	return err
 }
 
 // serverState is what the holder has done to its server. Only running and paused alternate.
@@ -59,9 +99,10 @@ const (
 )
 
 // supervise lets a server answer only while the lock is valid. It calls nothing that can wait, so it pauses the server in time.
-func (r *runner) supervise(ctx context.Context, l *lock, server Server, giveWay <-chan struct{}) error {
+func (r *runner) supervise(ctx context.Context, l *lock, server Server, e events) error {
 	state, outcome := running, errExited
 	interrupted, gaveWay := ctx.Done(), false
+	mayShutDown := e.streamedOrAfter(streamWait) // nil once that has happened
 	for {
 		lock := l.state()
 		switch {
@@ -73,7 +114,7 @@ func (r *runner) supervise(ctx context.Context, l *lock, server Server, giveWay 
 		case gaveWay: // a shutdown would wait for the nodes
 			server.Kill()
 			state, outcome = killed, errGaveWay
-		case ctx.Err() != nil || lock.ordered:
+		case mayShutDown == nil && (ctx.Err() != nil || lock.ordered):
 			r.Log.Info("shutting the server down", "ordered", lock.ordered)
 			server.ShutDown()
 			state, outcome = stopping, nil
@@ -96,7 +137,9 @@ func (r *runner) supervise(ctx context.Context, l *lock, server Server, giveWay 
 			return outcome
 		case <-interrupted:
 			interrupted = nil
-		case <-giveWay:
+		case <-mayShutDown:
+			mayShutDown = nil
+		case <-e.giveWay:
 			gaveWay = true
 		case <-l.changed:
 		case <-expired:
@@ -105,16 +148,14 @@ func (r *runner) supervise(ctx context.Context, l *lock, server Server, giveWay 
 }
 
 // attend does all else that the holder must, until ctx ends.
-func (r *runner) attend(ctx context.Context, l *lock, id string, giveWay chan<- struct{}) {
+func (r *runner) attend(ctx context.Context, l *lock, id string, e events) {
 	var view *pb.PrimaryView
-	reached := time.Now() // when enough nodes last streamed, or could not be asked
+	var unreachable lasting // the nodes confirm the lock, but too few of them stream
 	attached := time.Now()
 	for ctx.Err() == nil {
 		var err error
 		view, err = r.watch(ctx, pb.WatchPrimaryRequest_PURPOSE_HOLD, view)
-		if err != nil || view.Unreachable == "" || !l.state().isValid() {
-			reached = time.Now()
-		}
+		unreachableFor := unreachable.note(err == nil && view.Unreachable != "" && l.state().isValid())
 		if err != nil {
 			r.sayWaiting(ctx, "the nodes do not answer", err)
 			_ = retry.Sleep(ctx, watchRetry) // the loop ends with ctx
@@ -127,18 +168,41 @@ func (r *runner) attend(ctx context.Context, l *lock, id string, giveWay chan<- 
 			r.announce(RoleHolder, view)
 			r.removeReplaced(ctx, view)
 		}
+		if view.Followed == id && view.Unreachable == "" && !e.hasStreamed() {
+			close(e.streamed)
+		}
 		if !view.NeedsAttach {
 			attached = time.Now()
 		} else if !r.attachAgain(ctx, l) && time.Since(attached) > r.Period {
 			r.sayWaiting(ctx, "commits wait", errNoPassword)
 		}
-		if time.Since(reached) > r.Period {
+		if unreachableFor > r.Period {
 			r.sayWaiting(ctx, "commits wait", errors.New(view.Unreachable))
 			if view.Refusal == "" && slices.ContainsFunc(view.Spares, isReady) {
-				signal(giveWay)
+				signal(e.giveWay)
 			}
 		}
 	}
+}
+
+// maxGap is the longest time between two answers of nodes that are well.
+const maxGap = 3 * time.Second
+
+// lasting measures for how long a condition has been observed without a gap. Nodes that were stopped say at first that they
+// do not stream, which tells nothing about the time before.
+type lasting struct{ since, last time.Time }
+
+func (l *lasting) note(holds bool) time.Duration {
+	now := time.Now()
+	if !holds {
+		*l = lasting{}
+		return 0
+	}
+	if now.Sub(l.last) > maxGap {
+		l.since = now
+	}
+	l.last = now
+	return now.Sub(l.since)
 }
 
 func isReady(spare *pb.PrimaryCopy) bool { return spare.Problem == "" }

@@ -46,6 +46,7 @@ const (
 	NeedBatching    = "batching" // only nodes of release 0.6 report it
 	NeedGrants      = "grants for the configuration"
 	NeedSubscribers = "synchronous_commit of subscriptions"
+	NeedKeyOutside  = "ssl_key_file outside of the data directory"
 	NeedPageImages  = "full_page_writes on the primary" // of a standby
 )
 
@@ -139,8 +140,10 @@ func PreflightWithSlots(ctx context.Context, o PlanOptions, otherSlots []string)
 	if !standby { // cascading replication is asynchronous
 		p.durability()
 	}
-	if err := p.subscriptions(ctx, sql); err != nil {
-		return Plan{}, err
+	for _, check := range []func(context.Context, *Conn) error{p.subscriptions, p.localKey} {
+		if err := check(ctx, sql); err != nil {
+			return Plan{}, err
+		}
 	}
 	if err := p.size(ctx, sql); err != nil {
 		return Plan{}, err
@@ -281,6 +284,22 @@ func (p *Plan) durability() {
 			"Name nodes in it only once several of them are streaming: commits hang while too few of the named ones are up"
 	}
 	p.add(n)
+}
+
+// localKey: whether a server of "everpage primary" has its private key in its directory, which a take-over replaces.
+func (p *Plan) localKey(ctx context.Context, sql *Conn) error {
+	if sql == nil {
+		return nil
+	}
+	rows, err := sql.rows(ctx, `SELECT setting FROM pg_settings WHERE name = 'ssl_key_file' AND setting !~ '^/'
+		AND current_setting('ssl') = 'on' AND current_setting('`+LocalOptions+`', true) = 'on'`)
+	if err != nil {
+		return fmt.Errorf("%s: ssl_key_file: %w", sql.where, serverError(err))
+	}
+	for _, row := range rows {
+		p.add(Need{What: NeedKeyOutside, State: Advised, Have: pg.Text(string(row[0])), Why: "a take-over does not copy it"})
+	}
+	return nil
 }
 
 // subscriptions: whether the server tells publishers that it has rows which no standby has yet. They never send those again.

@@ -15,11 +15,17 @@ import (
 	"everpage/wal/pg"
 )
 
+// LocalOptions is a custom setting with which a server declares that its command line applies to its machine alone. The
+// settings there are then not reported, so no restore inherits them.
+const LocalOptions = "everpage.local_options"
+
 // serverSettings is what a role can find out about a server's settings. Names are in lower case.
 type serverSettings struct {
 	rows    map[string]settingRow
 	written map[string]pg.ReportedSetting // the last line of each name in the files; nil if the role may not ask
 	inForce []pg.ReportedSetting          // server-wide settings; the origin is empty if the role may not see it
+
+	hasLocalOptions bool
 }
 
 // settingRow is a row of pg_settings.
@@ -53,20 +59,22 @@ func (r *fileReader) settingsInForce(ctx context.Context) (*serverSettings, erro
 	if s.written, err = r.writtenSettings(ctx); err != nil {
 		return nil, err
 	}
+	if rows, err = r.c.rows(ctx, "SELECT 1 WHERE current_setting('"+LocalOptions+"', true) = 'on'"); err != nil {
+		return nil, err
+	}
+	s.hasLocalOptions = len(rows) > 0
 	for name, row := range s.rows {
 		switch row.source {
 		case "configuration file":
 			s.add(name, row.value, row.file)
 		case "command line":
-			s.add(name, row.value, pg.FromCommandLine)
+			s.addArgument(name, row.value)
 		case "environment variable":
 			if name != "max_stack_depth" { // derived from the limits of the process
 				s.add(name, row.value, pg.FromEnvironment)
 			}
 		case "global", "database", "user", "database user", "client", "session":
-			if w, ok := s.written[name]; ok {
-				s.add(name, w.Value, w.Origin)
-			}
+			s.addWritten(name)
 		}
 	}
 	if err := r.addCustom(ctx, s); err != nil {
@@ -81,6 +89,22 @@ func (r *fileReader) settingsInForce(ctx context.Context) (*serverSettings, erro
 func (s *serverSettings) add(name, value, origin string) {
 	if !slices.Contains(ownPlace, name) {
 		s.inForce = append(s.inForce, pg.ReportedSetting{Name: name, Value: value, Origin: origin})
+	}
+}
+
+// addWritten adds the value that a setting has in the files, if any.
+func (s *serverSettings) addWritten(name string) {
+	if w, ok := s.written[name]; ok {
+		s.add(name, w.Value, w.Origin)
+	}
+}
+
+// addArgument adds a setting of the command line.
+func (s *serverSettings) addArgument(name, value string) {
+	if s.hasLocalOptions {
+		s.addWritten(name)
+	} else {
+		s.add(name, value, pg.FromCommandLine)
 	}
 }
 
@@ -133,7 +157,7 @@ func (r *fileReader) addCustom(ctx context.Context, s *serverSettings) error {
 			s.add(name, w.Value, w.Origin)
 		case hidden, row[1] == nil:
 		case slices.Contains(arguments, name):
-			s.add(name, value, pg.FromCommandLine)
+			s.addArgument(name, value)
 		case value != "" || (written && w.Value == ""): // one that was removed, or is not loaded yet, is empty too
 			s.add(name, value, w.Origin)
 		}

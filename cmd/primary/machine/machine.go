@@ -75,6 +75,8 @@ type Machine struct {
 	home   clone.Home
 	mounts *clone.Client
 
+	hasSeeded bool // this process has created the database
+
 	mu             sync.Mutex // guards the supervisor, and serializes the removal of directories
 	stopSupervisor func()     // nil while it does not run
 }

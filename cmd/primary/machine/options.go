@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"everpage/wal/pg"
+	"everpage/wal/stream"
 )
 
 // This file has the command line of postgres.
@@ -109,7 +110,8 @@ func (m *Machine) arguments(dir string) []string {
 	if m.owner().Do(func() error { return unix.Faccessat(unix.AT_FDCWD, packagedSocketDir, unix.W_OK, unix.AT_EACCESS) }) == nil {
 		sockets = packagedSocketDir
 	}
-	return slices.Concat([]string{"-D", dir, "-p", port, "-h", listen, "-k", sockets}, m.Options, []string{"-c", "restart_after_crash=off"})
+	fixed := []string{"-c", "restart_after_crash=off", "-c", stream.LocalOptions + "=on"}
+	return slices.Concat([]string{"-D", dir, "-p", port, "-h", listen, "-k", sockets}, m.Options, fixed)
 }
 
 // environment omits what would configure Everpage, or redirect the server.

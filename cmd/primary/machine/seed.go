@@ -34,7 +34,8 @@ const (
 	seedMark = "# Only the nodes may log in until the database is created.\n"
 	seedHBA  = seedMark + "host replication,postgres " + pageapi.NodeRole + " all scram-sha-256\n"
 
-	firstHBA = `# TYPE  DATABASE     USER  ADDRESS  METHOD
+	firstHBA = `# The nodes log in as everpage, to replication and postgres. Commits wait while they are not admitted.
+# TYPE  DATABASE     USER  ADDRESS  METHOD
 local   all          all            peer
 host    all          all   all      scram-sha-256
 host    replication  all   all      scram-sha-256
@@ -167,6 +168,8 @@ func (s *seed) configure(layout walLayout) error {
 	if err != nil {
 		return err
 	}
+	host, _ := s.m.listenAddress()
+	content = withSetting(content, "listen_addresses", host) // for a server that this command does not start
 	content = append(content, "\n# Derived from --disk\n"...)
 	for _, setting := range []struct {
 		name  string
@@ -224,7 +227,11 @@ func (s *seed) Upload(ctx context.Context, pages *pageapi.Client) error {
 	if _, err := attachwait.Wait(ctx, pages, &pb.AttachResponse{}, func(*pb.FollowStatus) {}); err != nil {
 		return fmt.Errorf("the base backup of the new database has failed: %w", err)
 	}
-	return s.m.Upload(ctx, pages)
+	if err := s.m.Upload(ctx, pages); err != nil {
+		return err
+	}
+	s.m.hasSeeded = true
+	return nil
 }
 
 // Close implements primary.Seed.

@@ -140,7 +140,7 @@ func (m *Machine) Write(ctx context.Context, t *takeover.TakeOver, mountID strin
 	if _, err := m.mounts.MountRestore(ctx, pages, mount, src.Position().Branch, tree); err != nil {
 		return err
 	}
-	m.logDirectory(tree, legacy)
+	m.logDirectory(tree, legacy, m.hasSeeded && tree.Timeline == 2)
 	return nil
 }
 
@@ -151,13 +151,17 @@ func (m *Machine) markHeld() error {
 	return disk.Replace(m.path(heldFile), []byte("This directory has held a database, so --create makes no other one here.\n"))
 }
 
-func (m *Machine) logDirectory(tree *datadir.Tree, legacy *takeover.Legacy) {
+// logDirectory omits the notes for the first directory of a new database, which has nothing to inherit.
+func (m *Machine) logDirectory(tree *datadir.Tree, legacy *takeover.Legacy, isFirst bool) {
 	m.Log.Info("mounted the successor", "lsn", tree.At, "timeline", tree.Timeline, "kept", strings.Join(legacy.Kept, ", "))
 	for _, text := range slices.Concat(legacy.Warnings, tree.Required) {
 		m.Log.Warn(text)
 	}
 	for _, d := range tree.Damaged {
 		m.Log.Warn("damaged: " + d.String())
+	}
+	if isFirst {
+		return
 	}
 	for _, note := range slices.Concat(legacy.Notes, tree.Notes) {
 		m.Log.Info(note)

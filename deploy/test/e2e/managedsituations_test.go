@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -218,12 +219,40 @@ func TestPrimaryIsHandedOverAndLeft_Slow(t *testing.T) {
 
 	noError(t, c.Stop())
 	port := freePort(t)
-	output(t, m.node(), s.takeOver("plain", "--advertise", fmt.Sprint("127.0.0.1:", port))...)
+	wantText(t, output(t, m.node(), s.takeOver("plain", "--advertise", fmt.Sprint("127.0.0.1:", port))...), "shut down cleanly")
 	noError(t, c.Start())
 	plain := s.start("plain", port)
 	commitSynchronously(t, plain)
 	m.awaitDirectories(c, 0)
 	want(t, plain.URI("postgres"), countLog, "3")
+	want(t, plain.URI("postgres"), "show restart_after_crash", "on")
+}
+
+func TestPrimaryWithWrongSettings_Slow(t *testing.T) {
+	t.Parallel()
+	m := newManaged(t, 1)
+	c := m.create()
+	data := filepath.Join(c.Home(), "data")
+	key, cert := filepath.Join(data, "server.key"), filepath.Join(data, "server.crt")
+	noError(t, exec.Command("openssl", "req", "-x509", "-nodes", "-newkey", "rsa:2048", "-subj", "/CN=db", "-keyout", key, "-out", cert).Run())
+	m.must("alter system set ssl = on", "select pg_reload_conf()")
+	shows(t, m.node(), 1, "doctor", "a failover would turn TLS off")
+
+	m.must("alter system reset ssl", "alter system set max_wal_senders = 1", "alter system set wal_level = minimal")
+	noError(t, c.Stop())
+	noError(t, c.Start())
+	shows(t, m.node(), 1, "doctor", "-- -c NAME=VALUE")
+	noError(t, c.Stop())
+	c.Options = append(c.Options, "-c", "wal_level=replica", "-c", "max_wal_senders=10", "-c", "work_mem=77MB")
+	noError(t, c.Start())
+	m.awaitHolder(c)
+	m.must("alter system reset wal_level", "alter system reset max_wal_senders", "select pg_reload_conf()")
+	m.node().Must(t, "backup", "now")
+
+	spare := m.addSpare()
+	noError(t, c.KillMachine())
+	m.awaitHolder(spare)
+	want(t, m.url(), "show work_mem", "4MB")
 }
 
 func TestCreationIsGuarded_Slow(t *testing.T) {

@@ -177,7 +177,11 @@ func (n *Services) collectFences(ctx context.Context, req *pb.TakeOverRequest, b
 	}
 	old := mountedPrimaryOf(n.cluster.State())
 	confirmed := false
-	if old.IsMount() && !req.HasTarget && !after.PrimaryAnswers {
+	switch {
+	case req.HasTarget || after.PrimaryAnswers || !old.IsMount():
+	case fsm.IsManaged(s) && s.Primary.Shutdown != 0: // a copy cannot resume its server behind the fence
+		old.Mount.Shutdown, confirmed = s.Primary.Shutdown, true
+	default:
 		var shutdown pg.LSN
 		shutdown, confirmed = n.confirmShutdown(ctx, old, req.Id)
 		if confirmed {
