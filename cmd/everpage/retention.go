@@ -89,7 +89,7 @@ one that has found pages that differ from the nodes'.`,
 						return err
 					}
 					return g.printf(cmd.OutOrStdout(), map[string][]uint64{"ended": ended},
-						"ended %s; a directory that is still mounted gets a new one until it is given up with --unmount --force\n", count(len(ended), "lease"))
+						"ended %s; to delete a directory that is still mounted, run on its machine: everpage restore DIR --unmount --force\n", count(len(ended), "lease"))
 				})
 			}
 			id, err := strconv.ParseUint(args[0], 10, 64)

@@ -262,15 +262,24 @@ func (r *reporter) send(ctx context.Context) error {
 	return r.sendLocked(ctx)
 }
 
+// isDue reports whether a report has news, or is to be repeated. A primary that was replaced after a crash repeats
+// none, and omits its usage, so that a lease that an administrator has ended stays ended.
+func (r *reporter) isDue(m pageapi.Mount) bool {
+	known := r.sent
+	if r.server.replaced.Load() && m.Shutdown == 0 {
+		known.Usage, known.UsedBytes, known.Problem = m.Usage, m.UsedBytes, m.Problem
+		return m != known || r.sentAt.IsZero()
+	}
+	known.Usage.FreeBytes = m.Usage.FreeBytes // other programs change it all the time
+	return m != known || time.Since(r.sentAt) >= reportIdleEvery
+}
+
 func (r *reporter) sendLocked(ctx context.Context) error {
 	m := r.describe()
 	if m.LimitBytes > 0 && r.next.LSN > m.Pos.LSN {
 		m.Next = r.next
 	}
-	known := r.sent
-	known.Usage.FreeBytes = m.Usage.FreeBytes // other programs change it all the time
-	outdated := r.outdated.Swap(false)
-	if m == known && !outdated && time.Since(r.sentAt) < reportIdleEvery {
+	if outdated := r.outdated.Swap(false); !outdated && !r.isDue(m) {
 		return nil
 	}
 	// A request that is canceled may still take effect, even after the release.

@@ -41,7 +41,12 @@ func TestMovedPrimaryKeepsFreeSpace_Slow(t *testing.T) {
 	}
 	free := func(tables ...string) {
 		for _, table := range tables {
-			run("delete from "+table+" where id between 1000 and 3000", "vacuum "+table)
+			run("delete from " + table + " where id between 1000 and 3000")
+			eventually(t, "no snapshot of a node retains the rows", func() (bool, string) {
+				run("vacuum " + table)
+				freed := mustQuery(t, server.URI("postgres"), fmt.Sprintf("select pg_freespace('%s', 50) > 4000", table))
+				return freed == "t", freed
+			})
 		}
 	}
 	wantReuse := func(tables ...string) {
