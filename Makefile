@@ -203,6 +203,10 @@ bench-scale: optimized servers ## measure commands at 2 GB and at 20 GB into doc
 bench-files: optimized servers ## measure a node with the 135,000 files of a 2 TB database into docs/reference/performance.md; about 5 minutes and 6 GB of disk
 	$(OPTIMIZING_GO) run ./deploy/test/bench -only files $(PUBLISH_BENCH)
 
+.PHONY: bench-outgrow
+bench-outgrow: optimized servers ## grow a database to 100 GB on a disk of 1 GB, and fail it over, into docs/reference/performance.md
+	$(OPTIMIZING_GO) run ./deploy/test/bench -only outgrow $(PUBLISH_BENCH)
+
 .PHONY: bench-large
 bench-large: SCALE = 1000
 bench-large: optimized servers ## measure clones of a 15 GB database into docs/reference/performance.md; about 20 minutes, 50 GB of disk and 20 GB of memory

@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 
 	"everpage/pageapi/datadir"
+	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal"
 	"everpage/wal/pg"
 )
@@ -23,7 +24,45 @@ func (c *Client) NewStandby(ctx context.Context) (Position, *datadir.Standby, er
 	if err := checkWALFrom(ctx, c, line, redo.LSN); err != nil {
 		return redo, nil, err
 	}
+	if err := c.checkPageImages(ctx, redo.Branch, redo.LSN, line.End); err != nil {
+		return redo, nil, err
+	}
 	return redo, &datadir.Standby{CheckPoint: record, History: line.History, Overflowed: overflowed(ctx, c, line, redo.LSN, record)}, nil
+}
+
+// checkPageImages refuses the standby of an "everpage primary" that has full_page_writes off at one of some LSNs. Other
+// primaries may have that because their disks cannot tear a page.
+func (c *Client) checkPageImages(ctx context.Context, branch uint32, lsns ...pg.LSN) error {
+	for _, lsn := range lsns {
+		snapshot, err := c.Snapshot(ctx, Position{Branch: branch, LSN: lsn})
+		if err != nil {
+			return err
+		}
+		cluster, err := snapshot.Cluster(ctx, lsn)
+		if err != nil {
+			return err
+		}
+		if !cluster.Control.Copy.FullPageWrites {
+			return c.refuseIfManaged(ctx)
+		}
+	}
+	return nil
+}
+
+func (c *Client) refuseIfManaged(ctx context.Context) error {
+	admin, address, err := c.Admin(ctx)
+	if err != nil {
+		return err
+	}
+	status, err := admin.Status(ctx, &pb.StatusRequest{})
+	if err != nil {
+		return CallError(address, err)
+	}
+	if status.GetPrimary().GetView().GetPhase() != pb.PrimaryView_PHASE_MANAGED {
+		return nil
+	}
+	return Errorf(Invalid, "the primary has full_page_writes off, so a crash could corrupt a standby; "+
+		"on the primary, run: ALTER SYSTEM SET full_page_writes = on; SELECT pg_reload_conf(); CHECKPOINT;")
 }
 
 // CheckStandbyWAL returns an error if the nodes no longer have the WAL at a standby's redo position.

@@ -443,6 +443,11 @@ func TestOracle_Slow(t *testing.T) {
 		// Nothing but redo makes pages.
 		testOracle(t, corpus(t, 15, map[string]string{"full_page_writes": "off"}, small))
 	})
+	for _, major := range pg.Majors() {
+		t.Run(fmt.Sprint("as_a_managed_primary_", major), func(t *testing.T) {
+			testOracle(t, corpus(t, major, map[string]string{"full_page_writes": "off"}, small, "--data-checksums"))
+		})
+	}
 }
 
 func testOracle(t *testing.T, f *workload.Files) {

@@ -95,6 +95,7 @@ type Clone struct {
 	Disk int64 `json:"disk,omitempty"`
 	// KeepsLimit says that Disk applies even while its server is a primary.
 	KeepsLimit bool `json:"keeps_limit,omitempty"`
+	disposable bool // as in Restore; known only while it is created
 	// MountID is set if its mount is registered in the cluster. It then has no Lease.
 	MountID string `json:"mount_id,omitempty"`
 	// Dir is set for a mounted restore, which has no server of the supervisor's. Tablespaces are its other mount points.

@@ -83,7 +83,9 @@ func (c *Clone) register(ctx context.Context, client *pageapi.Client, home Home,
 	}
 	c.MountID = cmp.Or(c.MountID, rand.Text())
 	origin.Limit = c.Disk
-	origin.Registration = &overlay.Registration{ID: c.MountID, Holder: c.holder(), Role: string(role), MaxWAL: c.wal.max, KeepsLimit: c.KeepsLimit}
+	origin.Registration = &overlay.Registration{
+		ID: c.MountID, Holder: c.holder(), Role: string(role), MaxWAL: c.wal.max, KeepsLimit: c.KeepsLimit, Disposable: c.disposable,
+	}
 	if role == pageapi.MountBranch { // its epoch retains the origin, and it should wake quickly
 		return nil
 	}

@@ -47,6 +47,8 @@ type Restore struct {
 	Disk    int64 // its limit; 0: all pages are fetched
 	// KeepsLimit says that Disk applies even while its server is a primary.
 	KeepsLimit bool
+	// Disposable says that it syncs nothing, and cannot be mounted after a crash. See overlay.Seal.
+	Disposable bool
 	// MountID is the ID to register it under. If it is empty, a random one is chosen.
 	MountID string
 	// Reclaimable is the size of a predecessor on the same file system, which is deleted once this one is followed.
@@ -95,6 +97,7 @@ func (r Restore) entryOf(tree *datadir.Tree) *Clone {
 	entry.wal = walSizesOf(tree.Settings)
 	entry.MountID = r.MountID
 	entry.reclaimable = r.Reclaimable
+	entry.disposable = r.Disposable
 	return entry
 }
 
@@ -186,7 +189,7 @@ func (c *Client) makeEntry(ctx context.Context, entry *Clone) (*os.File, error) 
 	return lock, nil
 }
 
-// writeRestore makes the overlay durable, and then the entry.
+// writeRestore makes the overlay durable unless it is disposable, and then the entry.
 func (c *Clone) writeRestore(ctx context.Context, pages *pageapi.Client, home Home, role pageapi.MountRole, tree *datadir.Tree) error {
 	origin := overlay.Origin{Servers: c.Servers, Access: c.Access, Source: c.Source, Branch: c.Branch, Wait: new(time.Duration(0))}
 	if err := c.register(ctx, pages, home, role, tree, &origin); err != nil {
@@ -199,6 +202,9 @@ func (c *Clone) writeRestore(ctx context.Context, pages *pageapi.Client, home Ho
 	}
 	if err := overlay.Create(ctx, tree, origin, OverlayOf(c.Dir), c.owner()); err != nil {
 		return err
+	}
+	if c.disposable {
+		return home.putEntry(c)
 	}
 	for _, dir := range append([]string{OverlayOf(c.Dir)}, c.Tablespaces...) {
 		if err := disk.SyncAll(dir); err != nil {

@@ -43,6 +43,9 @@ func (k *keeper) startRestore(ctx, life context.Context) error {
 		if !c.hasOverlay() {
 			return fmt.Errorf("could not mount %s: its data is not in %s; check that the file system is mounted", c.Dir, OverlayOf(c.Dir))
 		}
+		if overlay.Disposed(OverlayOf(c.Dir)) {
+			return fmt.Errorf("could not mount %s: %w", c.Dir, overlay.ErrDisposed)
+		}
 		if err := c.checkMountPoint(); err != nil {
 			return err
 		}

@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 	"strings"
 	"syscall"
+	"time"
 )
 
 // This file serves a command that has a home to itself, and runs the servers on its mounted restores.
@@ -20,7 +21,11 @@ func (h Home) KillServers(ctx context.Context, dir string) error {
 	return c.killServers(ctx)
 }
 
-// EndMounts unmounts all restores without giving them up. No supervisor or server may be running.
+// closePatience is how long a mount has to deliver its files to the nodes, and to close its overlay.
+const closePatience = 10 * time.Second
+
+// EndMounts unmounts all restores without giving them up, and deletes their entries, which FindRestore makes again. No
+// supervisor or server may be running.
 func (h Home) EndMounts(ctx context.Context) error {
 	names, err := h.names()
 	if err != nil {
@@ -33,11 +38,14 @@ func (h Home) EndMounts(ctx context.Context) error {
 		}
 		p, _ := h.getProcesses(name) // only a power loss damages the file, and no process outlives that
 		if p.Mount.alive() {
-			if err := p.Mount.end(ctx, unmountPatience, syscall.SIGTERM); err != nil {
+			if err := p.Mount.end(ctx, closePatience, syscall.SIGTERM); err != nil {
 				return err
 			}
 		}
 		if err := c.clearRestore(ctx); err != nil {
+			return err
+		}
+		if err := os.RemoveAll(h.dir(name)); err != nil {
 			return err
 		}
 	}

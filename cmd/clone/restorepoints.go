@@ -31,6 +31,9 @@ func (c *Clone) Locations() []string {
 // mountPoints returns the directories at which a restore may be mounted.
 func (c *Clone) mountPoints() []string {
 	points := []string{c.Dir}
+	if wal := fusefs.WALPoint(c.Dir); fusefs.IsMounted(wal) && !fusefs.HasOtherLabel(wal, MountLabel(c.MountID, c.Dir)) {
+		points = append(points, wal)
+	}
 	if c.hasOverlay() { // else it may have been moved, and serve the same tablespaces from there
 		for _, location := range c.Locations() {
 			point := followLink(location)

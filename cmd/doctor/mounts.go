@@ -145,7 +145,7 @@ func refusedMounts(r *Report) (list []Fault) {
 }
 
 // tornPageFaults reports servers on mounts that lack the page images with which recovery repairs a torn page. A standby
-// has those of its primary.
+// has those of its primary. The server of "everpage primary" never recovers, but its standbys do.
 func tornPageFaults(r *Report) (list []Fault) {
 	isOff := func(c *pb.Preflight) bool {
 		return (c.Name == "full_page_writes" || c.Name == stream.NeedPageImages) && strings.HasPrefix(c.Message, "off")
@@ -153,12 +153,19 @@ func tornPageFaults(r *Report) (list []Fault) {
 	if !slices.ContainsFunc(r.Primary, isOff) {
 		return nil
 	}
+	const cure = "on the primary: ALTER SYSTEM SET full_page_writes = on; SELECT pg_reload_conf(); CHECKPOINT;"
+	isDisposable := isManaged(r)
+	for _, c := range r.Primary {
+		if isDisposable && c.Name == stream.NeedImagesForStandbys {
+			list = append(list, Fault{Fault: "a crash can corrupt a standby", Cause: "full_page_writes is " + c.Message, Cure: cure})
+		}
+	}
 	for _, m := range mountsOf(r) {
-		if m.Report.GetRole() == "standby" || m.isFollowedPrimary() {
+		if m.Report.GetRole() == "standby" || (m.isFollowedPrimary() && !isDisposable) {
 			list = append(list, Fault{
 				Fault: "a crash can corrupt " + m.name,
 				Cause: "full_page_writes is off on the primary, but a mount can tear a page, even on a file system that cannot",
-				Cure:  "on the primary: ALTER SYSTEM SET full_page_writes = on; SELECT pg_reload_conf(); CHECKPOINT;",
+				Cure:  cure,
 			})
 		}
 	}

@@ -44,6 +44,7 @@ type budget struct {
 	replay   replayWatch
 	pacer    pacer
 	throttle primaryThrottle
+	wal      *walPacer // nil unless the mount is disposable
 	cache    cacheSizer
 
 	storage     atomic.Pointer[storage] // nil until the overlay is open
@@ -141,8 +142,11 @@ const (
 	longestReplayDelay = 10 * time.Second
 )
 
-// Open implements fusefs.Limiter. While the mount is full, replay waits before each segment.
+// Open implements fusefs.Limiter. While the mount is full, replay waits before each segment. So may a disposable primary.
 func (b *budget) Open(cancel <-chan struct{}, path string, pid uint32, writable bool) {
+	if segment, isSegment := segmentNameOf(path); isSegment && writable && b.wal != nil {
+		b.wal.admit(cancel, segment)
+	}
 	segment, moves := b.replay.opening(path, pid, writable)
 	if !moves {
 		return
@@ -161,7 +165,7 @@ func (b *budget) Open(cancel <-chan struct{}, path string, pid uint32, writable 
 // checkpoint needs them.
 //
 // If waiting can never help, all writes fail as on a full disk. That stops a standby, and keeps it from starting again,
-// so that it does not answer with ever older rows. A primary's writes never fail here, and its WAL never waits.
+// so that it does not answer with ever older rows. A primary's writes never fail here, and its WAL waits only in Open.
 func (b *budget) Write(cancel <-chan struct{}, path string, bytes int) error {
 	b.active.Store(true)
 	if b.outcome() == progressing && b.above(evictAbove) {

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"syscall"
-	"strings"
 	"time"
 
 	"everpage/cmd/internal/hint"
@@ -259,7 +258,7 @@ func (e *evictor) checkLimit() error {
 
 // raiseLimit says how to do that.
 func (e *evictor) raiseLimit() string {
-	if strings.HasPrefix(e.Origin.Registration.ID, pageapi.DisposableMount) {
+	if e.dir.Disposable() {
 		return `restart "everpage primary" with a higher --disk`
 	}
 	if e.Restore {

@@ -77,6 +77,9 @@ func Run(ctx context.Context, o Options) error {
 	if o.Origin.Limit > 0 {
 		current, _ := overlay.ReadLimit(o.Overlay) // followLimit reports an error
 		limit = newBudget(cmp.Or(current, o.Origin.Limit))
+		if o.Origin.IsDisposable() {
+			limit.wal = &walPacer{budget: limit}
+		}
 		o.Remote, o.Limiter = nodes, limit
 	}
 	if r := o.Origin.Registration; r != nil {
@@ -236,7 +239,7 @@ func (s *server) followLimit() bool {
 	return limit > 0
 }
 
-// followServer adapts the budget to the server. A primary's WAL is never delayed, so the mount need not see it.
+// followServer adapts the budget to the server. A write of a primary's WAL is never delayed, so the mount need not see it.
 func (s *server) followServer(state serverState) {
 	isPrimary := state.role == pageapi.MountPrimary
 	s.budget.segmentSize.Store(state.segmentSize)

@@ -65,8 +65,11 @@ type Machine interface {
 	Write(ctx context.Context, t *takeover.TakeOver, mountID string, at pageapi.Position) error
 	// Start starts the server of a directory, with a value of synchronous_standby_names unless that is empty.
 	Start(ctx context.Context, id, setting string) (Server, error)
-	// Deliver sends the nodes what a successor inherits of a directory whose server was shut down.
-	Deliver(ctx context.Context, id string) error
+	// Deliver follows the exit of a directory's server. If that was shut down cleanly, it sends the nodes what a successor
+	// inherits, and returns the checkpoint even after an error. Otherwise it returns 0 at once.
+	Deliver(ctx context.Context, id string) (pg.LSN, error)
+	// Retire follows Deliver, and ends the use of a directory. After a clean shutdown it makes that durable.
+	Retire(ctx context.Context, id string) error
 	// Remove deletes a directory.
 	Remove(ctx context.Context, id string) error
 }
@@ -74,7 +77,7 @@ type Machine interface {
 // Directory is a data directory.
 type Directory struct {
 	ID       string // of the take-over that has made it
-	Shutdown pg.LSN // its last checkpoint if its server was shut down cleanly, and otherwise 0
+	Shutdown pg.LSN // its last checkpoint if it was retired after a clean shutdown, and otherwise 0
 }
 
 // Seed is the server whose base backup begins a new database.

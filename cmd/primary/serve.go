@@ -57,15 +57,7 @@ func (e events) streamedOrAfter(wait time.Duration) <-chan struct{} {
 
 // serve runs the server of a directory until that has exited, and releases the lock.
 func (r *runner) serve(ctx context.Context, l *lock, id string) error {
-	defer func() {
-		shutdown := r.shutdownOf(id)
-		if shutdown != 0 {
-			if err := r.Machine.Deliver(context.WithoutCancel(ctx), id); err != nil {
-				r.Log.Warn("a successor may lack the settings, slots and statistics", "error", err)
-			}
-		}
-		r.release(ctx, l, shutdown)
-	}()
+	defer r.retire(context.WithoutCancel(ctx), l, id)
 	server, err := r.Machine.Start(ctx, id, l.state().setting)
 	if err != nil {
 		return fmt.Errorf("could not start the server: %w", err)
@@ -86,6 +78,18 @@ func (r *runner) serve(ctx context.Context, l *lock, id string) error {
 	}
 	r.failedStarts = 0
 	return err
+}
+
+// retire releases the lock before it syncs anything, since clients wait for a successor.
+func (r *runner) retire(ctx context.Context, l *lock, id string) {
+	shutdown, err := r.Machine.Deliver(ctx, id)
+	if err != nil {
+		r.Log.Warn("a successor may lack the settings, slots and statistics", "error", err)
+	}
+	r.release(ctx, l, shutdown)
+	if err := r.Machine.Retire(ctx, id); err != nil {
+		r.Log.Warn("the directory cannot be used again, so a take-over will replace it", "error", err)
+	}
 }
 
 // serverState is what the holder has done to its server. Only running and paused alternate.

@@ -214,7 +214,7 @@ func LocksPerTransaction(source, copied *pg.ControlFile) int32 {
 
 const fullPageWrites = "full_page_writes"
 
-// crashSafety returns what a server on a mount needs to recover from a crash, and notes what else it inherits that would
+// crashSafety returns what a server needs to recover from a crash, and notes what else it inherits that would
 // prevent that. The source may have had the settings from its command line.
 func (b *builder) crashSafety(r *confReader) []override {
 	isTurnedOff := func(name string) bool { return r.settings[name] != "" && isOff(r.settings[name]) }
@@ -222,10 +222,13 @@ func (b *builder) crashSafety(r *confReader) []override {
 		r.notes = append(r.notes, "fsync is 'off', as on the source, so a crash of the machine or of a mount can corrupt the server; "+
 			"to change that: ALTER SYSTEM SET fsync = on; SELECT pg_reload_conf();")
 	}
-	if !b.o.Mounted || !isTurnedOff(fullPageWrites) {
+	switch {
+	case b.o.Disposable || !isTurnedOff(fullPageWrites):
 		return nil
+	case b.o.Mounted:
+		return []override{{fullPageWrites, "on", "a mount can tear a page, even on a file system that cannot"}}
 	}
-	return []override{{fullPageWrites, "on", "a mount can tear a page, even on a file system that cannot"}}
+	return []override{{fullPageWrites, "on", "the source may not have needed it, but a crash can tear a page on most file systems"}}
 }
 
 // standbyIsolation keeps a new standby from acting on the archive.

@@ -9,12 +9,16 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 
 	"everpage/pageapi/overlay"
+	"everpage/wal/pg"
 )
 
 // describe fills in the attributes of a node.
 func (t *tree) describe(n *node, st *syscall.Stat_t, out *fuse.Attr) {
 	out.FromStat(st)
 	out.Ino = inodeNumber(t.fs.tag, n.id)
+	if n.file == nil && t.showsAsLink(t.path(n.id)) {
+		out.Mode, out.Size, out.Nlink = syscall.S_IFLNK|0o777, uint64(len(t.walLink())), 1
+	}
 }
 
 // attributes are those of a regular file, or of a path.
@@ -64,6 +68,9 @@ func (t *tree) getAttr(n *node, out *fuse.AttrOut) fuse.Status {
 // SetAttr implements fuse.RawFileSystem.
 func (t *tree) SetAttr(_ <-chan struct{}, in *fuse.SetAttrIn, out *fuse.AttrOut) fuse.Status {
 	n := t.node(in.NodeId)
+	if t.followsWrites(in) {
+		return t.getAttr(n, out)
+	}
 	if size, ok := in.GetSize(); ok {
 		ctx, leave := t.fs.callers.enter(in.Pid)
 		defer leave()
@@ -105,7 +112,11 @@ func setAttributes(of attributes, in *fuse.SetAttrIn) error {
 
 // StatFs implements fuse.RawFileSystem.
 func (t *tree) StatFs(_ <-chan struct{}, _ *fuse.InHeader, out *fuse.StatfsOut) fuse.Status {
-	st, err := t.dir.StatfsOf(t.tablespace)
+	tablespace := t.tablespace
+	if tablespace == walTablespace {
+		tablespace = pg.DefaultTablespace
+	}
+	st, err := t.dir.StatfsOf(tablespace)
 	out.FromStatfsT(&st)
 	return status(err)
 }

@@ -33,6 +33,10 @@ func newServer(t *tree, point string, o Options) (*fuse.Server, error) {
 		CongestionThreshold: congestedAt, EnableSymlinkCaching: true,
 		DisableSplice: true, // a pipe is smaller than such a request
 	}
+	if t.isBuffered() {
+		options.ExtraCapabilities |= fuse.CAP_WRITEBACK_CACHE
+		options.MaxWrite, options.MaxBackground = bufferedRequestBytes, bufferedBackground
+	}
 	connection := o.Connection
 	if root && (o.Restore || t.tablespace != pg.DefaultTablespace) {
 		var err error

@@ -59,8 +59,9 @@ func Mount(ctx context.Context, pages datadir.BlockReader, o Options) (*FS, erro
 	if o.Throttle != nil {
 		o.Limiter = throttleLimiter{o.Throttle}
 	}
+	trees := new(treeSet)
 	d, err := overlay.Open(o.Overlay, pages, overlay.Options{
-		UID: o.Owner, GID: o.Group, Wait: o.Wait, Log: o.Log, Remote: o.Remote, DropHints: o.DropHints, Begun: o.Await > 0,
+		UID: o.Owner, GID: o.Group, Wait: o.Wait, Log: o.Log, Remote: o.Remote, DropHints: o.DropHints, Begun: o.Await > 0, Cache: trees,
 	})
 	if err != nil {
 		return nil, err
@@ -70,7 +71,7 @@ func Mount(ctx context.Context, pages datadir.BlockReader, o Options) (*FS, erro
 	}
 	f := &FS{
 		dir: d, o: o, tag: tagOf(o.Label), passthrough: os.Geteuid() == 0 && o.Throttle == nil,
-		trees: new(treeSet), wanted: newPeriod(ctx), mounted: newPeriod(context.WithoutCancel(ctx)),
+		trees: trees, wanted: newPeriod(ctx), mounted: newPeriod(context.WithoutCancel(ctx)),
 		callers: &callers{waiting: map[*caller]bool{}},
 	}
 	if err := f.serveAll(); err != nil {
@@ -90,6 +91,11 @@ func Mount(ctx context.Context, pages datadir.BlockReader, o Options) (*FS, erro
 func (f *FS) serveAll() error {
 	for oid, location := range f.dir.Tablespaces() {
 		if err := f.serve(newTree(f, overlay.TablespaceRoot(oid), oid), location); err != nil {
+			return err
+		}
+	}
+	if f.dir.Disposable() {
+		if err := f.serve(newTree(f, walDir, walTablespace), WALPoint(f.o.Mountpoint)); err != nil {
 			return err
 		}
 	}

@@ -16,7 +16,7 @@ import (
 	"everpage/pageapi/overlay"
 )
 
-// The kernel buffers no writes for the mount. A write returns only when the overlay's file has it, or with that file's
+// Unless the overlay is disposable (buffered.go), a write returns only when the overlay's file has it, or with that file's
 // error. There are two ways for it to get there:
 //
 //   - Write-through: the kernel sends each write to this process, and caches pages for reading.
@@ -46,6 +46,9 @@ func (t *tree) Open(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenOut) 
 	if limiter := t.fs.o.Limiter; limiter != nil {
 		limiter.Open(cancel, n.file.Path(), in.Pid, writable)
 	}
+	if writable {
+		t.noteLockFile(n.file.Path(), in.Pid)
+	}
 	t.open(n, writable, out)
 	return fuse.OK
 }
@@ -66,6 +69,8 @@ func (t *tree) open(n *node, writable bool, out *fuse.OpenOut) {
 		if writable {
 			n.file.WillWrite()
 		}
+	case t.isBuffered() && isTemporary(n.file.Path()):
+		out.OpenFlags = fuse.FOPEN_DIRECT_IO
 	case !o.bypassed:
 		out.OpenFlags = fuse.FOPEN_KEEP_CACHE
 	}
@@ -73,7 +78,7 @@ func (t *tree) open(n *node, writable bool, out *fuse.OpenOut) {
 
 // registerBacking offers a file to the kernel for passthrough. It returns 0 if the overlay or the kernel refuses.
 func (t *tree) registerBacking(f *overlay.File) (id int32) {
-	if !t.fs.passthrough || t.server.KernelSettings().Flags64()&fuse.CAP_PASSTHROUGH == 0 {
+	if !t.fs.passthrough || t.isBuffered() || t.server.KernelSettings().Flags64()&fuse.CAP_PASSTHROUGH == 0 {
 		return 0
 	}
 	err := f.Share(func(descriptor uintptr) error {
@@ -136,11 +141,16 @@ func isReadAhead(in *fuse.ReadIn) bool {
 
 // Write implements fuse.RawFileSystem. A write that was stored only in part fails.
 func (t *tree) Write(cancel <-chan struct{}, in *fuse.WriteIn, data []byte) (uint32, fuse.Status) {
-	if err := t.write(cancel, in, data); err != nil {
+	err := t.write(cancel, in, data)
+	switch {
+	case err == nil:
+		return uint32(len(data)), fuse.OK
+	case in.WriteFlags&fuse.WRITE_CACHE != 0:
+		t.failBuffered(in, err)
+	default:
 		t.invalidate(in.NodeId, int64(in.Offset), int64(len(data)))
-		return 0, status(err)
 	}
-	return uint32(len(data)), fuse.OK
+	return 0, status(err)
 }
 
 // admittedAtOnce is the part of a write for which a Limiter is asked. Its delays are short, and would not slow down a tool
@@ -152,10 +162,8 @@ func (t *tree) write(cancel <-chan struct{}, in *fuse.WriteIn, data []byte) erro
 	if err := t.checkReserve(n.file, int64(in.Offset), int64(len(data))); err != nil {
 		return err
 	}
-	for part := range slices.Chunk(data, admittedAtOnce) {
-		if err := t.admit(cancel, n.file, len(part)); err != nil {
-			return err
-		}
+	if err := t.admitParts(cancel, n, data); err != nil {
+		return err
 	}
 	ctx, leave := t.fs.callers.enter(in.Pid)
 	defer leave()
@@ -163,6 +171,18 @@ func (t *tree) write(cancel <-chan struct{}, in *fuse.WriteIn, data []byte) erro
 		return err
 	}
 	t.wrote(n, len(data))
+	return nil
+}
+
+// admitParts takes one write of a file at a time. The kernel sends many buffered ones at once, whose delays must add up.
+func (t *tree) admitParts(cancel <-chan struct{}, n *node, data []byte) error {
+	n.admitting.Lock()
+	defer n.admitting.Unlock()
+	for part := range slices.Chunk(data, admittedAtOnce) {
+		if err := t.admit(cancel, n.file, len(part)); err != nil {
+			return err
+		}
+	}
 	return nil
 }
 
@@ -201,6 +221,9 @@ func (t *tree) Writev(cancel <-chan struct{}, in *fuse.WriteIn, data [][]byte) (
 
 // Fsync implements fuse.RawFileSystem.
 func (t *tree) Fsync(_ <-chan struct{}, in *fuse.FsyncIn) fuse.Status {
+	if t.dir.Disposable() { // the kernel has sent any buffers, and after this answer it no longer asks
+		return fuse.ENOSYS
+	}
 	f := t.node(in.NodeId).file
 	if f.Path() == pidFile { // a server syncs it six times at its start, though it means nothing after a power loss
 		t.sweep.lockSynced(in.Pid)

@@ -41,6 +41,7 @@ func (t *tree) Create(_ <-chan struct{}, in *fuse.CreateIn, name string, out *fu
 	if result := t.createFile(c, in.Mode, &out.EntryOut); !result.Ok() {
 		return result
 	}
+	t.noteLockFile(c.path, in.Pid)
 	t.sweep.created(c.path, in.Pid)
 	t.open(t.node(out.NodeId), true, &out.OpenOut)
 	return fuse.OK
@@ -94,6 +95,9 @@ func (t *tree) Link(_ <-chan struct{}, in *fuse.LinkIn, name string, out *fuse.E
 
 // Readlink implements fuse.RawFileSystem.
 func (t *tree) Readlink(_ <-chan struct{}, h *fuse.InHeader) ([]byte, fuse.Status) {
+	if t.showsAsLink(t.path(h.NodeId)) {
+		return []byte(t.walLink()), fuse.OK
+	}
 	target, err := t.dir.Readlink(t.path(h.NodeId))
 	return []byte(target), status(err)
 }
@@ -165,6 +169,7 @@ func (t *tree) ReadDir(_ <-chan struct{}, in *fuse.ReadIn, out *fuse.DirEntryLis
 		if err != nil {
 			return status(err)
 		}
+		t.linkWAL(p, names)
 		list = append([]overlay.Name{{Name: ".", Mode: syscall.S_IFDIR}, {Name: "..", Mode: syscall.S_IFDIR}}, names...)
 		t.mu.Lock()
 		t.lists[in.Fh] = list

@@ -57,3 +57,7 @@ type Throttle interface {
 	// OpenWAL is called whenever a process opens a file in pg_wal. cancel is closed if the process gets a signal.
 	OpenWAL(cancel <-chan struct{}, pid uint32)
 }
+
+// WALPoint returns where the pg_wal of a disposable overlay is mounted, given the mount point of its data directory. That
+// directory must exist too.
+func WALPoint(mountpoint string) string { return mountpoint + ".wal" }

@@ -43,3 +43,10 @@ func (s *sweep) by(pid uint32) bool {
 	s.end()
 	return false
 }
+
+// noteLockFile is called when a process opens a file for writing. A buffered mount sees no fsync, but no tool copies files into it.
+func (t *tree) noteLockFile(path string, pid uint32) {
+	if t.isBuffered() && path == pidFile {
+		t.sweep.lockSynced(pid)
+	}
+}

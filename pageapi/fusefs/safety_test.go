@@ -79,7 +79,10 @@ func TestUnsyncedWriteOutlivesTheMount(t *testing.T) {
 	copy(want[100:], "modified")
 	_, err = file.WriteAt(want[:pg.BlockSize], 0)
 	must(t, err)
-	await(t, "the page map is saved", func() bool { return unix.Access(f.local(".everpage/pages/1663.5.16384.0.0"), unix.F_OK) == nil })
+	await(t, "the page map is saved", func() bool {
+		files, err := overlay.ReadEvictions(f.Overlay)
+		return err == nil && len(files) > 0
+	})
 	left := newFixture(t)
 	must(t, os.CopyFS(left.Overlay, os.DirFS(f.Overlay)))
 	left.mount(t)

@@ -3,7 +3,6 @@
 package fusefs
 
 import (
-	"strings"
 	"syscall"
 
 	"everpage/pageapi/overlay"
@@ -13,7 +12,7 @@ import (
 // the query which owns the file, whereas a full disk fails others too, and can stop the server.
 func (t *tree) checkReserve(f *overlay.File, offset, bytes int64) error {
 	reserver, ok := t.fs.o.Limiter.(Reserver)
-	if !ok || !strings.Contains(f.Path(), "/pgsql_tmp/") {
+	if !ok || !isTemporary(f.Path()) {
 		return nil
 	}
 	file, err := f.Stat()

@@ -51,6 +51,7 @@ type node struct {
 	path    string        // of anything else
 	opens   opens
 
+	admitting sync.Mutex
 	writeback writeback
 }
 

@@ -60,7 +60,7 @@ func (f *FS) detach() {
 
 // ended records that the kernel has closed a tree's connection. Only a dropped tablespace may end alone.
 func (f *FS) ended(t *tree) {
-	if t.tablespace == pg.DefaultTablespace || f.dir.HasTablespace(t.tablespace) {
+	if t.tablespace == pg.DefaultTablespace || t.tablespace == walTablespace || f.dir.HasTablespace(t.tablespace) {
 		f.wanted.end()
 	}
 	if left := f.trees.remove(t); left == 0 {

@@ -55,12 +55,16 @@ func (d *Dir) AdoptTablespace(oid pg.Oid, location string) (adopted bool, err er
 	return true, nil
 }
 
-// recordTablespace adds a location to origin.json. That file is the overlay's lock, so its successor is locked before it
-// gets the name.
+// recordTablespace adds a location to origin.json.
 func (d *Dir) recordTablespace(oid pg.Oid, location string) error {
 	origin := d.origin
 	origin.Tablespaces = d.Tablespaces()
 	origin.Tablespaces[oid] = location
+	return d.replaceOrigin(origin)
+}
+
+// replaceOrigin rewrites origin.json. That file is the overlay's lock, so its successor is locked before it gets the name.
+func (d *Dir) replaceOrigin(origin Origin) error {
 	content, err := json.MarshalIndent(origin, "", "  ")
 	if err != nil {
 		return err
@@ -76,7 +80,7 @@ func (d *Dir) recordTablespace(oid pg.Oid, location string) error {
 	d.mu.Lock()
 	d.originLocks = append(d.originLocks, lock)
 	d.mu.Unlock()
-	if err := syscall.Flock(int(lock.Fd()), syscall.LOCK_EX|syscall.LOCK_NB); err != nil {
+	if err := lock.tryLock(); err != nil {
 		return err
 	}
 	if err := d.disk.rename(successor, originFile); err != nil {

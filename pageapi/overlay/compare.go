@@ -105,18 +105,18 @@ func (c *comparison) reduceAll(blocks []pg.BlockNumber) error {
 // reduce returns what is stored in place of a page, which it may overwrite. ok is false if the page stays local.
 func (c *comparison) reduce(block pg.BlockNumber, page, remote pg.Page) (diff difference, ok bool) {
 	verdict := c.check(block, page, remote)
-	if verdict == pageMismatched || verdict == pageCorrupt {
+	if (verdict == pageMismatched || verdict == pageCorrupt) && c.file.isWhole(block, page) {
 		c.file.recordMismatch(block, page.LSN(), remote.LSN(), verdict == pageCorrupt)
 	}
 	if verdict != pageAgrees && verdict != pageExempt {
 		return difference{}, false
 	}
 	// A tool that writes a backup to the directory may verify each byte afterwards, but a server does not.
-	if verdict == pageAgrees && c.server.running {
+	if verdict == pageAgrees && c.server.running && differsInFreeSpace(page, remote) && c.file.hasCurrentHeader(block, page) {
 		adoptFreeSpace(page, remote)
 	}
 	if c.server.standby && c.file.dir.o.DropHints && addsOnlyHints(page, remote) {
 		copy(page, remote)
 	}
-	return differenceOf(block, page, remote, c.file.dir.origin.Format)
+	return differenceOf(block, page, remote, logFormat)
 }

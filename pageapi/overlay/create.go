@@ -9,8 +9,8 @@ import (
 	"everpage/pageapi/datadir"
 )
 
-// Create writes a tree without its relation pages. dir must be absent or empty. The caller must sync the overlay before
-// it is relied on. owner is as in datadir.WriteOptions.
+// Create writes a tree without its relation pages. dir must be absent or empty. Unless the overlay is disposable, the
+// caller must sync it before it is relied on. owner is as in datadir.WriteOptions.
 func Create(ctx context.Context, t *datadir.Tree, from Origin, dir string, owner *datadir.Owner) error {
 	if err := Begin(ctx, t, from, dir, owner); err != nil {
 		return err
@@ -30,7 +30,7 @@ func Begin(ctx context.Context, t *datadir.Tree, from Origin, dir string, owner 
 	}
 	from.LSN, from.Major, from.Checksums = t.At, t.Major, t.Checksums
 	from.Tablespaces = t.Tablespaces()
-	from.Format = from.leastFormat()
+	from.Format = logFormat
 	origin, err := json.MarshalIndent(from, "", "  ")
 	if err != nil {
 		return err
@@ -39,7 +39,11 @@ func Begin(ctx context.Context, t *datadir.Tree, from Origin, dir string, owner 
 	if err != nil {
 		return err
 	}
-	return errors.Join(writeMeta(unsyncedDisk{disk}, content, origin, owner), disk.close())
+	err = writeMeta(unsyncedDisk{disk}, content, origin, owner)
+	if err == nil && from.IsDisposable() {
+		err = replaceFile(unsyncedDisk{disk}, stateFile, newState())
+	}
+	return errors.Join(err, disk.close())
 }
 
 // writeMeta writes the folder of a new overlay, but for the list of relations. What ReadOrigin reads comes last.

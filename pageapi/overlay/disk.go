@@ -45,6 +45,8 @@ type file interface {
 	syncData() error
 	writeBack() error // waits for the disk to take the written pages, but does not make them durable
 	startWriteback(offset, n int64)
+	writebackError() error // reports once that the kernel could not write some of the file, and starts no I/O
+	tryLock() error
 	uncache() // has the kernel write the file's pages, and drop those that are written
 	stat() (syscall.Stat_t, error)
 	Fd() uintptr
@@ -151,6 +153,8 @@ func (f rootFile) WriteAt(p []byte, offset int64) (written int, err error) {
 func (f rootFile) syncData() error { return waldisk.SyncData(f.File) }
 
 func (f rootFile) startWriteback(offset, n int64) { waldisk.StartWriteback(f.File, offset, n) }
+
+func (f rootFile) tryLock() error { return syscall.Flock(int(f.Fd()), syscall.LOCK_EX|syscall.LOCK_NB) }
 
 func (f rootFile) uncache() { waldisk.Uncache(f.File) }
 

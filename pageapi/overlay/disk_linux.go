@@ -46,8 +46,15 @@ func (f rootFile) chtimes(accessed, modified time.Time) error {
 	return unix.UtimesNano(fmt.Sprint("/proc/self/fd/", f.Fd()), []unix.Timespec{timespec(accessed), timespec(modified)})
 }
 
-func (f rootFile) writeBack() error {
-	err := unix.SyncFileRange(int(f.Fd()), 0, 0, unix.SYNC_FILE_RANGE_WRITE_AND_WAIT)
+func (f rootFile) writeBack() error { return f.syncRange(0, 0, unix.SYNC_FILE_RANGE_WRITE_AND_WAIT) }
+
+// writebackError waits for a byte that no file has. The kernel then reports the errors of the whole file.
+func (f rootFile) writebackError() error {
+	return f.syncRange(1<<40, 1, unix.SYNC_FILE_RANGE_WAIT_BEFORE)
+}
+
+func (f rootFile) syncRange(offset, n int64, flags int) error {
+	err := unix.SyncFileRange(int(f.Fd()), offset, n, flags)
 	if errors.Is(err, errors.ErrUnsupported) || errors.Is(err, unix.EPERM) { // a sandbox lacks or filters the call
 		return nil
 	}

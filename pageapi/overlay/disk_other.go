@@ -18,3 +18,5 @@ func (rootFile) chtimes(time.Time, time.Time) error         { return errors.ErrU
 func (rootFile) writeBack() error                           { return nil }
 func timesOf(*syscall.Stat_t) times                         { return times{} }
 func (times) storeIn(*syscall.Stat_t)                       {}
+
+func (f rootFile) writebackError() error { return nil }

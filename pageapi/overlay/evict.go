@@ -11,9 +11,8 @@ import (
 // truncated meanwhile stays. Each step is durable before the next begins, so that a crash finds every page somewhere:
 //
 //  1. The map says that the pages are local. Their earlier differences are then obsolete.
-//  2. The new differences are stored.
-//  3. The map says that the pages are evicted.
-//  4. Their space is deallocated.
+//  2. The new differences are stored. Behind them in the same log, the map says that the pages are evicted.
+//  3. Their space is deallocated.
 func (f *File) evict(ctx context.Context, s segment, blocks []pg.BlockNumber) (int, error) {
 	before, err := f.chooseVictims(s, blocks)
 	if err != nil {
@@ -29,24 +28,21 @@ func (f *File) evict(ctx context.Context, s segment, blocks []pg.BlockNumber) (i
 	if err := f.dir.recordMapped(f); err != nil {
 		return 0, err
 	}
-	stored := f.dir.differencesOf(s)
-	if f.dir.batchSize() == evictionBatch { // a full disk has no room for a copy
-		if err := stored.compact(before); err != nil {
-			return 0, err
-		}
-	}
 	differences, err := f.compare(ctx, blocks)
 	if err != nil || len(differences) == 0 || f.isGone() {
 		return 0, err
 	}
-	if err := stored.add(differences); err != nil {
+	if err := f.dir.log.putDifferences(s, differences, before); err != nil {
 		return 0, err
 	}
 	evicted := f.markEvicted(differences)
 	if err := f.syncMap(); err != nil {
 		return 0, err
 	}
-	return len(evicted), f.deallocate(evicted)
+	if err := f.deallocate(evicted); err != nil {
+		return len(evicted), err
+	}
+	return len(evicted), ignoreFull(f.dir.log.compact())
 }
 
 // victims is a set of a file's blocks.

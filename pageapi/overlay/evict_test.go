@@ -275,9 +275,7 @@ func TestDifferencesDoNotAccumulate(t *testing.T) {
 			m.must(err)
 			m.evict(1)
 		}
-		st, err := m.disk.lstat(m.dir.differencesOf(f.seg).name)
-		m.must(err)
-		if size := st.Size - m.dir.indexSize; size > 200 {
+		if size := m.dir.log.total; size > 4*m.dir.log.leastFile {
 			t.Errorf("the differences of one page take %d bytes", size)
 		}
 	})

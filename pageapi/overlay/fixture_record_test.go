@@ -126,10 +126,6 @@ func (r *fixtureRecorder) stage() fixtureStage {
 		}
 	}
 	r.t.Logf("PostgreSQL %d: %d records, evicted pages: %v", r.nodes.major, len(stage.Records), methods)
-	stored := stage.emptyDifferenceFile()
-	noError(r.t, stored.add(differences))
-	var err error
-	stage.Differences, err = readFile(stored.disk, stored.name)
-	noError(r.t, err)
+	stage.Differences = encodeOldDifferences(differences, len(differences))
 	return stage
 }

@@ -21,7 +21,7 @@ type fixtureStage struct {
 	// Versions has a digest of all page versions that each resource manager made, since a base can be at any record.
 	Versions map[wal.Rmgr]uint64
 	Evicted  []pg.PageKey
-	// Differences is a differenceFile, in which block i belongs to Evicted[i].
+	// Differences is a file of formats 2 and 3, in which block i belongs to Evicted[i].
 	Differences []byte
 }
 
@@ -89,8 +89,14 @@ func (r redonePages) read(key pg.PageKey) pg.Page {
 	return page
 }
 
-func (s *fixtureStage) emptyDifferenceFile() differenceFile {
-	return differenceFile{disk: newMemDisk(), name: "diff", indexSize: int64(len(s.Evicted)) * entrySize}
+func (s *fixtureStage) differences(t *testing.T) []difference {
+	n := pg.BlockNumber(len(s.Evicted))
+	stored := &memFile{newMemDisk(), &inode{data: s.Differences}}
+	list, err := readOldDifferences(stored, &pageMap{limit: n, state: bytes.Repeat([]byte{pageEvicted}, int(n))}, 0, n)
+	if err != nil || len(list) != int(n) {
+		t.Fatalf("%d of %d differences were read: %v", len(list), n, err)
+	}
+	return list
 }
 
 func readFixture(t *testing.T, major pg.Major) (stages []fixtureStage) {
@@ -117,13 +123,7 @@ func TestEvictedPagesSurviveAnUpgrade(t *testing.T) {
 					t.Errorf("PostgreSQL %d: the pages after %s records have changed", major, rmgr)
 				}
 			}
-			stored := stage.emptyDifferenceFile()
-			noError(t, replaceFile(stored.disk, stored.name, stage.Differences))
-			differences, err := stored.read(0, len(stage.Evicted))
-			if err != nil {
-				t.Errorf("PostgreSQL %d: %v", major, err)
-			}
-			for i, diff := range differences {
+			for i, diff := range stage.differences(t) {
 				if key := stage.Evicted[i]; !diff.apply(nodes.read(key)) {
 					t.Errorf("PostgreSQL %d: cannot rebuild the %s page %s", major, redo.MethodOf(nodes.read(key)), key)
 				}

@@ -9,6 +9,11 @@ import (
 // halfPage is the smallest unit in which the kernel caches a file.
 const halfPage = pg.BlockSize / 2
 
+// differsInFreeSpace reports whether adoptFreeSpace may change a page.
+func differsInFreeSpace(page, remote pg.Page) bool {
+	return page.Valid() && !bytes.Equal(page[page.Lower():page.Upper()], remote[page.Lower():page.Upper()])
+}
+
 // adoptFreeSpace replaces the bytes between pd_lower and pd_upper by the nodes', where that shrinks the difference. After
 // a vacuum they are remains of old tuples, which page images omit. The two pages must agree in all that WAL defines.
 //

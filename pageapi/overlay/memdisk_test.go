@@ -306,6 +306,9 @@ func (f *memFile) writeBack() error {
 	return f.d.syncErr
 }
 
+func (f *memFile) writebackError() error { return f.writeBack() }
+func (f *memFile) tryLock() error        { return nil }
+
 func (f *memFile) startWriteback(int64, int64) {}
 
 func (f *memFile) stat() (syscall.Stat_t, error) {

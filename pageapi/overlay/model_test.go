@@ -123,7 +123,7 @@ const modelLSN = 0x1234567890
 // newModel has two relations of some pages, one of which reaches into a second segment, and an empty one.
 func newModel(t *testing.T, r *rand.Rand) *model {
 	m := &model{T: t, r: r, disk: newMemDisk(), pages: &served{}, names: map[string]*name{}}
-	m.origin = Origin{Format: format, LSN: modelLSN, Major: 15}
+	m.origin = Origin{Format: logFormat, LSN: modelLSN, Major: 15}
 	rels := relations{major: 15}
 	for rel, blocks := range map[pg.Oid]pg.BlockNumber{16384: 7, 16385: 3, 16386: 0} {
 		fork := pg.RelFork{RelFileLocator: pg.RelFileLocator{Spc: pg.DefaultTablespace, DB: 5, Rel: rel}}
@@ -163,8 +163,8 @@ func (m *model) open() {
 	var err error
 	m.dir, err = open(m.disk, m.origin, m.pages, Options{Remote: m.nodes})
 	m.must(err)
-	m.dir.indexSize = 32 * entrySize
-	m.dir.workers = 1 // so that a seed repeats a run
+	m.dir.log.leastFile = 512 // so that the log has several files, and is compacted
+	m.dir.workers = 1         // so that a seed repeats a run
 }
 
 // with calls fn with an open file.
@@ -255,7 +255,7 @@ func (m *model) step() {
 		}
 		return
 	}
-	switch m.r.IntN(15) {
+	switch m.r.IntN(16) {
 	case 0, 1, 2, 3:
 		m.write(p, n.now)
 	case 4:
@@ -293,6 +293,8 @@ func (m *model) step() {
 		m.pages.during = nil
 	case 14: // others need the disk, or not any more
 		m.leave(m.r.IntN(30))
+	case 15:
+		m.must(m.dir.log.compact())
 	}
 }
 

@@ -101,7 +101,7 @@ func (d *Dir) endAtBase(s segment) pg.BlockNumber {
 	switch {
 	case d.sizes != nil: // the last move has fetched what lay beyond, and eviction leaves that alone
 		return d.sizes.of(s)
-	case d.saved[s] || d.ends.of[s] == mapped: // only its map would tell
+	case d.log.has(s) || d.ends.of[s] == mapped: // only its map would tell
 		return pg.SegmentBlocks
 	case d.atOrigin(pageBase):
 		return 0
@@ -147,7 +147,7 @@ func (f *File) preserve(ctx context.Context, first, end pg.BlockNumber) error {
 	defer f.dir.fetches.begin().Done()
 	for r := f.nextRun(first, end); r.n > 0; r = f.nextRun(r.end(), end) {
 		if r.state == pageEvicted { // the nodes may no longer have the block of a page that is marked as lost
-			if _, err := f.dir.differencesOf(f.seg).read(r.first, int(r.n)); datadir.MetLoss(err) {
+			if _, err := f.dir.log.differences(f.seg, r.first, int(r.n)); datadir.MetLoss(err) {
 				return err
 			}
 		}
@@ -194,7 +194,7 @@ func (f *File) markLost(blocks []pg.BlockNumber) error {
 	for _, block := range blocks {
 		marks = append(marks, difference{block: block, hash: lostHash})
 	}
-	if err := f.dir.differencesOf(f.seg).add(marks); err != nil {
+	if err := f.dir.log.putDifferences(f.seg, marks, nil); err != nil {
 		return err
 	}
 	f.mu.Lock()

@@ -48,7 +48,7 @@ func (d *Dir) file(p string) (*File, error) {
 	f.setPath(p)
 	if s, blocks, ok := d.lives(p); ok {
 		f.seg, f.pages = s, newPageMap(blocks)
-		if d.saved[s] || d.ends.of[s] == mapped {
+		if d.log.has(s) || d.ends.of[s] == mapped {
 			if err := f.load(); err != nil {
 				return nil, &fs.PathError{Op: "open", Path: p, Err: err}
 			}
@@ -79,14 +79,7 @@ func (d *Dir) file(p string) (*File, error) {
 
 // load reads the map of a file's pages. What the overlay's file has beyond it was not synced.
 func (f *File) load() error {
-	if err := f.dir.syncFoundMap(f.seg); err != nil {
-		return err
-	}
-	b, err := readFile(f.dir.disk, mapName(f.seg))
-	if err != nil {
-		return err
-	}
-	m, err := decodePageMap(b)
+	m, err := f.dir.log.loadMap(f.seg)
 	if err != nil {
 		return err
 	}
@@ -105,28 +98,11 @@ func (f *File) load() error {
 		err = local.Truncate(m.size)
 	case st.Size < m.size: // it was cut, which was not synced, and is so from now on
 		m.truncate(st.Size)
-		err = m.save(f.dir.disk, mapName(f.seg), f.durable)
+		err = f.dir.log.saveMap(f.seg, m, f.durable)
 		f.durable = m.clone()
 	}
 	f.pages, f.made = m, true
 	return errors.Join(err, local.Close())
-}
-
-// syncFoundMap syncs a map of an earlier process, which may have been killed while saving it. d.mu is held.
-func (d *Dir) syncFoundMap(s segment) error {
-	if !d.found[s] {
-		return nil
-	}
-	f, err := d.disk.open(mapName(s), os.O_RDONLY, 0)
-	if err != nil {
-		return err
-	}
-	defer f.Close()
-	if err := f.Sync(); err != nil {
-		return err
-	}
-	delete(d.found, s)
-	return nil
 }
 
 // Release releases a File that Lookup or Create returned.

@@ -4,7 +4,7 @@
 //
 // Synced writes survive any crash; unsynced pages may individually revert. To ensure this, data is persisted before the
 // metadata that refers to it. The metadata is in .everpage: the location of the remote pages (origin.json), the remote
-// relations (relations), those that are obsolete (ends), and which pages are local (pages). pg_control is also kept
+// relations (relations), those that are obsolete (ends), and which pages are local (the log in pages). pg_control is also kept
 // there while pages are missing, so that no server starts on the unmounted directory.
 //
 // An overlay with a limit also gives pages up again. An evicted page is stored as its difference to the nodes' page at
@@ -21,8 +21,6 @@ import (
 	"math"
 	"os"
 	"path"
-	"strconv"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -82,24 +80,17 @@ type Registration struct {
 	MaxWAL int64 `json:"max_wal"`
 	// KeepsLimit says that the overlay evicts even under a primary. It requires format 3.
 	KeepsLimit bool `json:"keeps_limit,omitempty"`
+	// Disposable says that the overlay syncs nothing until [Seal]. It requires format 4.
+	Disposable bool `json:"disposable,omitempty"`
 }
 
-// The format versions. An overlay gets the lowest one that can describe it.
+// The format versions. Open converts the earlier ones.
 const (
-	format         = 1
+	firstFormat    = 1
 	evictionFormat = 2
 	columnsFormat  = 3 // see headerColumns
+	logFormat      = 4 // see metaLog
 )
-
-func (o *Origin) leastFormat() int {
-	if o.Registration != nil && o.Registration.KeepsLimit {
-		return columnsFormat
-	}
-	if o.Limit > 0 || len(o.Tablespaces) > 0 || o.Registration != nil {
-		return evictionFormat
-	}
-	return format
-}
 
 // ReadOrigin reads the origin of an overlay.
 func ReadOrigin(dir string) (o Origin, err error) {
@@ -113,8 +104,8 @@ func ReadOrigin(dir string) (o Origin, err error) {
 	if err := json.Unmarshal(b, &o); err != nil {
 		return o, fmt.Errorf("%s: %w", path.Join(dir, originFile), err)
 	}
-	if o.Format < format || o.Format > columnsFormat {
-		return o, fmt.Errorf("%s has format version %d, but this release supports versions %d to %d", dir, o.Format, format, columnsFormat)
+	if o.Format < firstFormat || o.Format > logFormat {
+		return o, fmt.Errorf("%s has format version %d, but this release supports versions %d to %d", dir, o.Format, firstFormat, logFormat)
 	}
 	return o, nil
 }
@@ -135,6 +126,8 @@ type Options struct {
 	DropHints bool
 	// Begun defers reading the list of relations to AwaitFinished. It exists for compatibility with earlier releases.
 	Begun bool
+	// Cache is where the kernel buffers the writes to a disposable overlay; nil: it does not.
+	Cache KernelCache
 }
 
 // Dir is an open overlay. Paths are slash-separated and relative to its root, ".". A Dir is safe for concurrent use,
@@ -143,6 +136,7 @@ type Dir struct {
 	disk    disk
 	spaces  *splitDisk // the same, by tablespace
 	meter   *meter
+	log     *metaLog
 	lock    *os.File // nil in tests
 	created times    // of the overlay
 	workers int      // files or requests that a background task has under way
@@ -176,7 +170,6 @@ type Dir struct {
 	base        atomic.Pointer[Base]
 	sizes       Sizes  // beyond which no page is read at the base; nil until the base has moved
 	futileAt    pg.LSN // the base at which a sweep has last freed nothing
-	indexSize   int64  // of a differenceFile
 	// readBase is where pages are read. It is ahead of base while reads at the old base are still under way.
 	readBase    atomic.Pointer[Base]
 	fetches     fetches
@@ -189,8 +182,6 @@ type Dir struct {
 	unloaded    map[segment]pg.BlockNumber // the number of remote pages that a File had when it was last dropped
 	originLocks []file                     // on the files that have replaced the one of lock
 	ends        *ends
-	saved       map[segment]bool   // have a map on disk
-	found       map[segment]bool   // had one when the overlay was opened, and were not loaded since
 	leftover    map[string]segment // were removed, but for their files; by path
 	hidden      atomic.Bool        // pg_control is in the folder that only this package knows
 }
@@ -252,21 +243,25 @@ func open(main disk, origin Origin, pages datadir.BlockReader, o Options) (*Dir,
 	d := &Dir{
 		disk: spaces, spaces: spaces, meter: newMeter(spaces), origin: origin, pages: pages, o: o, workers: backgroundWorkers,
 		files: map[string]*File{}, linked: map[inodeID]*File{}, unloaded: map[segment]pg.BlockNumber{},
-		saved: map[segment]bool{}, leftover: map[string]segment{},
+		leftover: map[string]segment{},
 	}
+	d.reserve.disk = main
 	if origin.Limit > 0 {
-		d.reserve.disk = main
 		d.disk = reservingDisk{d.meter, &d.reserve}
 	}
 	if d.o.Log == nil {
 		d.o.Log = slog.New(slog.DiscardHandler)
 	}
 	d.cache = cache{disk: main, offered: spaceCheckAfter, capacity: math.MaxInt64}
-	d.found = map[segment]bool{}
 	d.misses = newMisses()
-	d.indexSize = pg.SegmentBlocks * entrySize
 	d.ctx, d.cancel = context.WithCancel(context.Background())
 	d.intact, d.fail = context.WithCancelCause(context.Background())
+	if origin.IsDisposable() {
+		if err := unseal(main); err != nil {
+			return nil, errors.Join(err, d.release())
+		}
+		d.meter.disk = volatileDisk{spaces, d.fail}
+	}
 	if err := d.load(); err != nil {
 		return nil, errors.Join(err, d.release())
 	}
@@ -306,19 +301,13 @@ func (d *Dir) load() (err error) {
 	if d.ends, err = openEnds(d.disk, endsFile, d.fail); err != nil {
 		return err
 	}
-	maps, err := d.disk.readDir(pagesDir)
-	if err != nil {
-		return err
-	}
-	if len(maps) > 0 || base.LSN != d.origin.LSN { // a process that was killed may not have synced their names
-		if err := errors.Join(d.disk.syncDir(pagesDir), d.disk.syncDir(metaDir)); err != nil {
+	if base.LSN != d.origin.LSN { // a process that was killed may not have synced its name
+		if err := d.disk.syncDir(metaDir); err != nil {
 			return err
 		}
 	}
-	for _, m := range maps {
-		if s, ok := parseMapName(m.Name); ok {
-			d.saved[s], d.found[s] = true, true
-		}
+	if err := d.openLog(); err != nil {
+		return err
 	}
 	for s, kind := range d.ends.of {
 		switch kind {
@@ -356,8 +345,8 @@ func (d *Dir) findControl() error {
 	return errors.Join(ignoreMissing(hiddenErr), ignoreMissing(placedErr))
 }
 
-// Intact returns a context that ends when an fsync has failed. Some files cannot be synced from then on, until the overlay
-// is opened again.
+// Intact returns a context that ends when an fsync has failed, or a write was lost. Some files cannot be synced from then on,
+// until the overlay is opened again.
 func (d *Dir) Intact() context.Context { return d.intact }
 
 // Close persists in-memory state and closes the overlay. No File may be in use.
@@ -372,8 +361,11 @@ func (d *Dir) Close() error {
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	errs = append(errs, d.settle(), d.release())
-	return errors.Join(errs...)
+	err := errors.Join(errors.Join(errs...), d.settle())
+	if err == nil && d.Disposable() && d.intact.Err() == nil {
+		err = replaceFile(d.disk, stateFile, closedState)
+	}
+	return errors.Join(err, d.release())
 }
 
 func (d *Dir) release() error {
@@ -382,6 +374,9 @@ func (d *Dir) release() error {
 	var errs []error
 	if d.ends != nil {
 		errs = append(errs, d.ends.file.Close())
+	}
+	if d.log != nil {
+		errs = append(errs, d.log.close())
 	}
 	if d.lock != nil {
 		errs = append(errs, d.lock.Close())
@@ -411,17 +406,8 @@ func (d *Dir) settle() error {
 
 // dropMap removes the map of a file that does not need it any more.
 func (d *Dir) dropMap(s segment) error {
-	if !d.saved[s] {
-		return nil
-	}
-	delete(d.saved, s)
 	delete(d.unloaded, s)
-	if d.origin.Limit > 0 {
-		if err := ignoreMissing(d.disk.remove(d.differencesOf(s).name)); err != nil {
-			return err
-		}
-	}
-	return ignoreMissing(d.disk.remove(mapName(s)))
+	return d.log.drop(s)
 }
 
 // lives reports whether a path names a file that may have remote pages, and how many of its blocks are the origin's.
@@ -443,27 +429,6 @@ func (d *Dir) place(p string) string {
 		return controlFile
 	}
 	return p
-}
-
-// mapName is where the map of a file's pages is.
-func mapName(s segment) string {
-	return fmt.Sprintf("%s/%d.%d.%d.%d.%d", pagesDir, s.Spc, s.DB, s.Rel, s.Fork, s.number)
-}
-
-func parseMapName(name string) (s segment, ok bool) {
-	parts := strings.Split(name, ".")
-	if len(parts) != 5 {
-		return s, false
-	}
-	var n [5]uint32
-	for i, p := range parts {
-		v, err := strconv.ParseUint(p, 10, 32)
-		if err != nil {
-			return s, false
-		}
-		n[i] = uint32(v)
-	}
-	return segment{pg.RelFork{RelFileLocator: pg.RelFileLocator{Spc: n[0], DB: n[1], Rel: n[2]}, Fork: pg.ForkNumber(n[3])}, n[4]}, true
 }
 
 func syncParent(d disk, name string) error { return d.syncDir(path.Dir(name)) }

@@ -155,7 +155,7 @@ func (d *Dir) setChecksum(page pg.Page, block pg.BlockNumber) {
 // applyDifferences turns the nodes' pages into those that were evicted. If a result has the wrong hash, the page is
 // requested from each replica, until one has the bytes against which the difference was taken.
 func (d *Dir) applyDifferences(ctx context.Context, s segment, first pg.BlockNumber, pages []byte) error {
-	differences, err := d.differencesOf(s).read(first, len(pages)/pg.BlockSize)
+	differences, err := d.log.differences(s, first, len(pages)/pg.BlockSize)
 	if err != nil {
 		return err
 	}
@@ -253,7 +253,7 @@ func (d *Dir) remoteBlocks(s segment) (pg.BlockNumber, error) {
 	name := d.rels.path(s)
 	d.mu.Lock()
 	loaded := d.files[name] != nil
-	untouched := !loaded && !d.saved[s] && d.ends.of[s] == 0
+	untouched := !loaded && !d.log.has(s) && d.ends.of[s] == 0
 	remote, known := d.unloaded[s]
 	d.mu.Unlock()
 	if known && !loaded {

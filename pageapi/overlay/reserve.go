@@ -190,7 +190,7 @@ type reservingDisk struct {
 }
 
 func mayUseReserve(name string) bool {
-	return strings.HasPrefix(name, pagesDir) || strings.HasPrefix(name, baseFile) || name == endsFile
+	return strings.HasPrefix(name, pagesDir) || strings.HasPrefix(name, baseFile) || strings.HasPrefix(name, originFile) || name == endsFile
 }
 
 func (d reservingDisk) open(name string, flag int, mode fs.FileMode) (f file, err error) {

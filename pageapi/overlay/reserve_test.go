@@ -100,7 +100,6 @@ func newFullModel(t *testing.T) (*model, *smallDisk) {
 	var err error
 	m.dir, err = open(small, m.origin, m.pages, Options{Remote: m.nodes})
 	m.must(err)
-	m.dir.indexSize = 32 * entrySize
 	m.dir.workers = 1
 	m.dir.LimitCache(0)
 	m.with("base/5/16384", func(f *File) { m.must(f.fetch(t.Context(), 0, 7)) })
@@ -155,7 +154,7 @@ func TestFutileSweepsLeaveMostOfTheReserve(t *testing.T) {
 	small.contested = true
 	m.lose(0, 1, 2, 3, 4, 5, 6)
 	m.with("base/5/16384", func(f *File) {
-		for i := range int64(200) {
+		for i := range int64(4000) {
 			m.must(f.Truncate((8 + i) * pg.BlockSize)) // so that its map is replaced
 			m.dir.unreadable.since = m.dir.unreadable.since.Add(-retryUnreadableAfter)
 			if _, err := m.dir.Evict(t.Context(), m.nodes.sizes(modelLSN), 1); ignoreFull(err) != nil {

@@ -18,12 +18,13 @@ import (
 // evictionBatch is the number of pages that share the fsyncs of an eviction.
 const evictionBatch = 4096
 
-// batchSize is less than evictionBatch if the disk is so full that the differences of all workers' batches may not fit.
+// batchSize is less than evictionBatch if the disk is so full that the differences of all workers' batches may not fit. Each
+// page may rewrite those of its group.
 func (d *Dir) batchSize() int {
 	if d.reserve.target == 0 { // it changes only under d.evicting
 		return evictionBatch
 	}
-	return int(min(max(d.reserve.room(forSweep)/int64(d.workers)/maxDifference, 1), evictionBatch))
+	return int(min(max(d.reserve.room(forSweep)/int64(d.workers)/(2*maxDifference), 1), evictionBatch))
 }
 
 // evictableFile returns the segment of a file in a main fork, if the overlay evicts.

@@ -75,7 +75,6 @@ func (f *File) sync(dataOnly bool) error {
 	if err == nil {
 		return nil
 	}
-	f.durable = nil // a part of it may have been written
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if f.gone { // the map was deleted with the file
@@ -134,13 +133,8 @@ func (f *File) saveMap(m *pageMap, name string) error {
 			return err
 		}
 	}
-	if err := m.save(f.dir.disk, mapName(f.seg), f.durable); err != nil {
+	if err := f.dir.log.saveMap(f.seg, m, f.durable); err != nil {
 		return err
-	}
-	if f.durable == nil {
-		f.dir.mu.Lock()
-		f.dir.saved[f.seg] = true
-		f.dir.mu.Unlock()
 	}
 	f.durable = m
 	return nil
@@ -169,7 +163,7 @@ func (d *Dir) Flush() error {
 			return err
 		})
 	}
-	err := g.Wait()
+	err := errors.Join(g.Wait(), ignoreFull(d.log.compact()))
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return errors.Join(err, d.settle())

@@ -32,7 +32,6 @@ func newLargeTable(t *testing.T, cachedPages int64) *largeTable {
 	m.nodes.changed[modelLSN][fork.RelFileLocator] = slices.Repeat([]pg.LSN{modelLSN}, largeBlocks)
 	m.open()
 	t.Cleanup(func() { m.must(m.dir.Close()) })
-	m.dir.indexSize = largeBlocks * entrySize
 	m.dir.LimitCache(cachedPages * pg.BlockSize)
 	_, f, err := m.dir.Lookup("base/5/16384")
 	m.must(err)

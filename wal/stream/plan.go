@@ -38,16 +38,17 @@ const (
 
 // The names of the needs that other packages act on. A need for a setting has the setting's name.
 const (
-	NeedRole        = "role with REPLICATION and LOGIN"
-	NeedPassword    = "password"
-	NeedHBA         = "pg_hba.conf line for replication"
-	NeedReplication = "replication connection"
-	NeedSQL         = "SQL connection"
-	NeedBatching    = "batching" // only nodes of release 0.6 report it
-	NeedGrants      = "grants for the configuration"
-	NeedSubscribers = "synchronous_commit of subscriptions"
-	NeedKeyOutside  = "ssl_key_file outside of the data directory"
-	NeedPageImages  = "full_page_writes on the primary" // of a standby
+	NeedRole              = "role with REPLICATION and LOGIN"
+	NeedPassword          = "password"
+	NeedHBA               = "pg_hba.conf line for replication"
+	NeedReplication       = "replication connection"
+	NeedSQL               = "SQL connection"
+	NeedBatching          = "batching" // only nodes of release 0.6 report it
+	NeedGrants            = "grants for the configuration"
+	NeedSubscribers       = "synchronous_commit of subscriptions"
+	NeedImagesForStandbys = "full_page_writes for the standbys"
+	NeedKeyOutside        = "ssl_key_file outside of the data directory"
+	NeedPageImages        = "full_page_writes on the primary" // of a standby
 )
 
 // Need is one prerequisite for following a server.
@@ -140,7 +141,7 @@ func PreflightWithSlots(ctx context.Context, o PlanOptions, otherSlots []string)
 	if !standby { // cascading replication is asynchronous
 		p.durability()
 	}
-	for _, check := range []func(context.Context, *Conn) error{p.subscriptions, p.localKey} {
+	for _, check := range []func(context.Context, *Conn) error{p.subscriptions, p.localKey, p.standbysWithoutImages} {
 		if err := check(ctx, sql); err != nil {
 			return Plan{}, err
 		}
@@ -298,6 +299,28 @@ func (p *Plan) localKey(ctx context.Context, sql *Conn) error {
 	}
 	for _, row := range rows {
 		p.add(Need{What: NeedKeyOutside, State: Advised, Have: pg.Text(string(row[0])), Why: "a take-over does not copy it"})
+	}
+	return nil
+}
+
+// standbysWithoutImages: whether a physical standby streams WAL with which it cannot repair a torn page. Nodes and the tools
+// that only copy WAL replay none.
+func (p *Plan) standbysWithoutImages(ctx context.Context, sql *Conn) error {
+	if sql == nil || p.Server.FullPageWrites || p.Server.InRecovery {
+		return nil
+	}
+	rows, err := sql.rows(ctx, `SELECT application_name FROM pg_stat_replication WHERE replay_lsn IS NOT NULL AND NOT EXISTS (
+		SELECT FROM pg_replication_slots WHERE active_pid = pid AND (slot_type = 'logical' OR slot_name ~ '^everpage_'))
+		AND application_name !~ '^everpage ' ORDER BY 1`)
+	if err != nil {
+		return fmt.Errorf("%s: standbys: %w", sql.where, serverError(err))
+	}
+	var names []string
+	for _, row := range rows {
+		names = append(names, pg.Text(string(row[0])))
+	}
+	if len(names) > 0 {
+		p.add(Need{What: NeedImagesForStandbys, State: Advised, Have: "off for " + strings.Join(names, ", "), Why: "a crash of a standby may tear its pages"})
 	}
 	return nil
 }

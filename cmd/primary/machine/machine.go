@@ -3,7 +3,7 @@
 //	everpage-primary   marks it as ours, and is locked by the running copy
 //	held               exists once it has had a database
 //	data               a link to the last data directory
-//	data-ID            a mounted data directory, with data-ID.everpage and data-ID.tablespaces
+//	data-ID            a mounted data directory, with data-ID.everpage, data-ID.wal and data-ID.tablespaces
 //	mounts             the home of the supervisor, which runs in this process
 //	seed               a new database, until the nodes have its base backup
 //	client.pem         the certificate that a token was redeemed for
@@ -29,6 +29,7 @@ import (
 	"everpage/cmd/primary"
 	"everpage/pageapi"
 	"everpage/pageapi/datadir"
+	"everpage/pageapi/fusefs"
 	"everpage/pageapi/overlay"
 	"everpage/wal/disk"
 	"everpage/wal/pg"
@@ -172,14 +173,10 @@ func (m *Machine) owner() *datadir.Owner {
 	return &datadir.Owner{UID: m.Account.UID, GID: m.Account.GID}
 }
 
-// supervise starts the supervisor unless it runs. It mounts all directories.
+// supervise starts the supervisor unless it runs. Only then does the home have entries.
 func (m *Machine) supervise() error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	return m.superviseLocked()
-}
-
-func (m *Machine) superviseLocked() error {
 	if m.stopSupervisor != nil {
 		return nil
 	}
@@ -212,7 +209,21 @@ func (m *Machine) unmountAll(ctx context.Context) error {
 }
 
 // Deliver implements primary.Machine. A mount delivers before it ends.
-func (m *Machine) Deliver(ctx context.Context, _ string) error { return m.unmountAll(ctx) }
+func (m *Machine) Deliver(ctx context.Context, id string) (pg.LSN, error) {
+	shutdown := m.shutdownOf(id)
+	if shutdown == 0 {
+		return 0, nil
+	}
+	return shutdown, m.unmountAll(ctx)
+}
+
+// Retire implements primary.Machine.
+func (m *Machine) Retire(ctx context.Context, id string) error {
+	if err := m.unmountAll(ctx); err != nil || m.shutdownOf(id) == 0 {
+		return err
+	}
+	return overlay.Seal(clone.OverlayOf(m.dataDir(id)), m.Account.UID)
+}
 
 // Directories implements primary.Machine. It includes those that were not finished.
 func (m *Machine) Directories() (list []primary.Directory, _ error) {
@@ -225,12 +236,20 @@ func (m *Machine) Directories() (list []primary.Directory, _ error) {
 		id, isData := strings.CutPrefix(name, dataPrefix)
 		isListed := slices.ContainsFunc(list, func(d primary.Directory) bool { return d.ID == id })
 		if isData && !isListed && datadir.TakeOverID.MatchString(id) {
-			list = append(list, primary.Directory{ID: id, Shutdown: m.shutdownOf(id)})
+			list = append(list, m.describe(id))
 		}
 	}
 	return list, nil
 }
 
+func (m *Machine) describe(id string) primary.Directory {
+	if overlay.Disposed(clone.OverlayOf(m.dataDir(id))) {
+		return primary.Directory{ID: id}
+	}
+	return primary.Directory{ID: id, Shutdown: m.shutdownOf(id)}
+}
+
+// shutdownOf returns the shutdown checkpoint in a directory's pg_control, or 0. That file may be all that a crash has left.
 func (m *Machine) shutdownOf(id string) pg.LSN {
 	stored := clone.OverlayOf(m.dataDir(id))
 	control, err := overlay.ReadControl(stored)
@@ -251,9 +270,6 @@ func (m *Machine) Remove(ctx context.Context, id string) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	dir := m.dataDir(id)
-	if err := m.superviseLocked(); err != nil {
-		return err
-	}
 	if err := m.home.KillServers(ctx, dir); err != nil {
 		return err
 	}
@@ -269,8 +285,12 @@ func (m *Machine) Remove(ctx context.Context, id string) error {
 	return m.deleteFiles(dir)
 }
 
+// deleteFiles includes those that the mount has kept in the location of a tablespace.
 func (m *Machine) deleteFiles(dir string) error {
-	return errors.Join(os.RemoveAll(clone.OverlayOf(dir)), os.RemoveAll(dir+".tablespaces"), os.RemoveAll(dir))
+	if err := overlay.DeleteTablespaces(clone.OverlayOf(dir), m.Account.UID); err != nil {
+		m.Log.Warn("could not delete the files of a tablespace", "error", err)
+	}
+	return errors.Join(os.RemoveAll(clone.OverlayOf(dir)), os.RemoveAll(dir+".tablespaces"), os.RemoveAll(fusefs.WALPoint(dir)), os.RemoveAll(dir))
 }
 
 // warningsOf returns a logger that omits the routine of the supervisor.

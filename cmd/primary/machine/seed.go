@@ -58,10 +58,11 @@ func admitClients(dir string) error {
 // walLayout is how a new database writes its WAL, in bytes.
 type walLayout struct{ segment, max, slots int64 }
 
-// layoutFor derives that from a limit, and the free space of its file system.
+// layoutFor derives that from a limit, and the free space of its file system. Slots may retain at least the limit,
+// so that a load is slowed down before the nodes lose theirs.
 func layoutFor(limit, free int64) walLayout {
 	const megabyte, roomyLimit = 1 << 20, 1 << 30
-	l := walLayout{segment: 16 * megabyte, max: min((limit-64*megabyte)/5, 8<<30), slots: min(4*limit, free/2)}
+	l := walLayout{segment: 16 * megabyte, max: min((limit-64*megabyte)/5, 8<<30), slots: max(limit, min(4*limit, free/2))}
 	if limit < roomyLimit {
 		l.segment = megabyte
 	}

@@ -53,7 +53,7 @@ func (m *Machine) Start(ctx context.Context, id, setting string) (primary.Server
 		return nil, err
 	}
 	if err := m.mount(ctx, dir); err != nil {
-		return nil, err
+		return nil, errors.Join(err, m.dispose(ctx, dir))
 	}
 	if err := m.owner().Do(func() error { return admitClients(dir) }); err != nil {
 		return nil, err
@@ -97,6 +97,17 @@ func (m *Machine) mount(ctx context.Context, dir string) error {
 		m.Log.Warn(`the directory keeps its limit; "everpage history fail-over" makes one with the new limit`, "reason", err)
 	}
 	return nil
+}
+
+// dispose lets a take-over replace a directory that cannot be mounted, which would otherwise be resumed again and again.
+func (m *Machine) dispose(ctx context.Context, dir string) error {
+	if ctx.Err() != nil { // it was only interrupted
+		return nil
+	}
+	if err := m.unmountAll(ctx); err != nil {
+		return err
+	}
+	return overlay.Dispose(clone.OverlayOf(dir), m.Account.UID)
 }
 
 func (m *Machine) link(dir string) error {

@@ -15,6 +15,7 @@ import (
 	"everpage/cmd/target"
 	"everpage/pageapi"
 	"everpage/pageapi/datadir"
+	"everpage/pageapi/fusefs"
 	"everpage/wal/disk"
 	"everpage/wal/pg"
 )
@@ -82,7 +83,7 @@ func (m *Machine) planOptions(dir string, segmentSize uint32) (datadir.Options, 
 			pg.PrettySize(m.Disk), pg.PrettySize(int64(segmentSize)), least>>20)
 	}
 	return datadir.Options{
-		InPlace: true, Mounted: true, KeepDamage: true, WALKeepSize: clone.WALKeepSize(m.Disk),
+		InPlace: true, Mounted: true, Disposable: true, KeepDamage: true, WALKeepSize: clone.WALKeepSize(m.Disk),
 		TablespaceTarget: datadir.TablespacesBeside(dir, nil),
 		LocaleExists:     clone.Locales(),
 		PathExists: func(path string) bool {
@@ -96,7 +97,9 @@ func (m *Machine) planOptions(dir string, segmentSize uint32) (datadir.Options, 
 }
 
 func (m *Machine) describeMount(dir string) clone.Restore {
-	r := clone.Restore{Dir: dir, Account: m.Account, Servers: m.Servers, Access: m.Access, Role: pageapi.MountPrimary, Disk: m.Disk, KeepsLimit: true}
+	r := clone.Restore{
+		Dir: dir, Account: m.Account, Servers: m.Servers, Access: m.Access, Role: pageapi.MountPrimary, Disk: m.Disk, KeepsLimit: true, Disposable: true,
+	}
 	directories, _ := m.Directories() // then none counts
 	for _, d := range directories {
 		r.Reclaimable += disk.Used(clone.OverlayOf(m.dataDir(d.ID)))
@@ -133,6 +136,9 @@ func (m *Machine) Write(ctx context.Context, t *takeover.TakeOver, mountID strin
 	}
 	takeover.CarryFreeSpace(ctx, pages, src, tree, !t.HasTarget)
 	if err := m.markHeld(); err != nil {
+		return err
+	}
+	if err := m.owner().Claim(fusefs.WALPoint(dir)); err != nil {
 		return err
 	}
 	mount := m.describeMount(dir)

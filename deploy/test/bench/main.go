@@ -103,6 +103,7 @@ var parts = []part{
 	{name: "branches", title: "Branches", run: (*bench).branches},
 	{name: "scale", title: "Commands on a large database", run: (*bench).scale, target: "bench-scale"},
 	{name: "files", title: "The files of terabytes", run: (*bench).files, target: "bench-files"},
+	{name: "outgrow", title: "A database of a hundred times its disk", run: (*bench).outgrow, target: "bench-outgrow"},
 	{name: "large", title: "Clones of a large database", run: (*bench).largeClones, target: "bench-large"},
 }
 
@@ -146,7 +147,7 @@ func run(ctx context.Context) (err error) {
 	isQuick := flag.Bool("quick", false, "use small sizes and 3 runs, which takes minutes instead of hours")
 	runs := flag.Int("runs", 0, "number of repetitions of each measurement (default 5, 3 with -quick)")
 	only := flag.String("only", "", "comma-separated parts: cost, wide, growth, ingest (small and images), node, pages, spread, latency, rereplicate, "+
-		"sources, clones, mounts, replica, primary (includes reader), failover, reader, moves, miss, rows, deleted, job, nofuse, import, store, branches, scale, files, large (default: all but growth, scale, files and large)")
+		"sources, clones, mounts, replica, primary, failover, reader, moves, miss, rows, deleted, job, nofuse, import, store, branches, scale, files, outgrow, large (default: all but growth, scale, files, outgrow and large)")
 	binary := flag.String("binary", "", "everpage binary to measure (default: build this checkout)")
 	share := flag.Float64("share", 0, "`fraction` of the full size and duration of the parts cost, wide, growth, pages, spread, latency, primary, reader, moves, miss, nofuse, import, store and files (default 1, 0.1 with -quick)")
 	profiles := flag.String("profiles", "", "`directory` for CPU profiles of the node in those parts, named PART-STEP-*.pprof")
@@ -241,9 +242,6 @@ func run(ctx context.Context) (err error) {
 func choose(names []string) (chosen []part, err error) {
 	if i := slices.Index(names, "ingest"); i >= 0 {
 		names = append(slices.Delete(slices.Clone(names), i, i+1), "small", "images")
-	}
-	if slices.Contains(names, "primary") {
-		names = append(slices.Clone(names), "reader")
 	}
 	for _, p := range parts {
 		if slices.Contains(names, p.name) {

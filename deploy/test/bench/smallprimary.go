@@ -4,32 +4,40 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
 	"os"
 	"path/filepath"
 	"regexp"
 	"slices"
 	"strconv"
 	"strings"
-	"syscall"
 	"time"
 
-	"everpage/wal/disk"
+	"everpage/deploy/test/pgtest"
+	"everpage/deploy/test/primarytest"
 )
 
 const (
 	primaryDisk   = 1 << 30
 	primaryMemory = 1 << 30
 	primaryMaxWAL = "192MB"
+	largeMaxWAL   = "8GB"
 	// hotOrders have about 200 MB of pages, since each lies on leaves of its own in the two indexes.
 	hotOrders = 10_000
 	// exportedOrders are in the file that the bulk load repeats.
 	exportedOrders = 200_000
 )
 
-// smallPrimaryRun compares a plain primary with its successor, which has a disk limit.
+// smallPrimaryRun compares a plain primary with its successors, which have a disk limit. All have the same port and socket, so
+// that mountRun.primary is a client of each.
 type smallPrimaryRun struct {
 	*mountRun
 	memory memoryCap
+	copy   *primarytest.Copy // nil until the hand-over
+
+	plain, managed primaryResults
+	// These are of the hot load alone.
+	largeWAL, durable, withoutImages loadResult
 }
 
 // primaryResults are the measurements of one primary.
@@ -38,8 +46,8 @@ type primaryResults struct{ hot, uniform, bulk loadResult }
 type loadResult struct {
 	rate     float64 // transactions or megabytes per second
 	p99      float64 // ms
-	peakDisk float64 // MiB, of a mount
-	peakWAL  float64
+	uploaded float64 // bytes for each transaction
+	footprint
 }
 
 func (b *bench) smallPrimary(ctx context.Context) (err error) {
@@ -49,34 +57,137 @@ func (b *bench) smallPrimary(ctx context.Context) (err error) {
 	}
 	defer func() { err = errors.Join(err, memory.remove()) }()
 	return b.withShopPrimary(ctx, max(b.mount.largeOrders, b.mount.orders), func(r *mountRun) error {
-		return smallPrimaryRun{r, memory}.compare(ctx)
+		run := &smallPrimaryRun{mountRun: r, memory: memory}
+		return run.compare(ctx)
 	})
 }
 
-func (r smallPrimaryRun) compare(ctx context.Context) error {
+func (r *smallPrimaryRun) compare(ctx context.Context) error {
 	if err := r.prepareTakeOver(ctx, primaryMaxWAL); err != nil {
 		return err
 	}
-	plain, err := r.runLoads(ctx, 0)
-	if err != nil {
-		return fmt.Errorf("plain directory: %w", err)
+	for _, measure := range []func(context.Context) error{r.measurePlain, r.measureDurable, r.handOver, r.measureManaged} {
+		if err := measure(ctx); err != nil {
+			return err
+		}
 	}
-	if err := r.measureMoves(ctx); err != nil {
+	r.addResults()
+	return nil
+}
+
+func (r *smallPrimaryRun) measurePlain(ctx context.Context) error {
+	if err := r.restartPlain(ctx, largeMaxWAL); err != nil {
+		return err
+	}
+	if err := r.measure(ctx, "plain, large WAL", &r.largeWAL, r.runHot); err != nil {
+		return err
+	}
+	if err := r.restartPlain(ctx, primaryMaxWAL); err != nil {
+		return err
+	}
+	if err := r.measure(ctx, "plain", &r.plain.hot, r.runHot); err != nil {
+		return err
+	}
+	return r.measureLargeLoads(ctx, "plain", &r.plain)
+}
+
+// restartPlain also empties the caches.
+func (r *smallPrimaryRun) restartPlain(ctx context.Context, maxWAL string) error {
+	if err := r.reconfigure(ctx, "set max_wal_size = '"+maxWAL+"'"); err != nil {
+		return err
+	}
+	settle()
+	if err := uncache(r.primary.DataDir()); err != nil {
+		return err
+	}
+	return r.memory.add(r.primary.Pid())
+}
+
+// measureDurable replaces the primary by one that "restore" has mounted.
+func (r *smallPrimaryRun) measureDurable(ctx context.Context) error {
+	if err := r.rest(ctx); err != nil {
+		return err
+	}
+	if err := r.lose(ctx, r.primary); err != nil {
+		return err
+	}
+	if err := r.takeOver(ctx, primaryDisk); err != nil {
 		return err
 	}
 	mount, err := r.mountProcess()
 	if err != nil {
 		return err
 	}
-	if err := r.memory.add(mount); err != nil {
+	if err := errors.Join(r.memory.add(mount), r.memory.add(r.primary.Pid())); err != nil {
 		return err
 	}
-	small, err := r.runLoads(ctx, mount)
+	return r.measure(ctx, "durable", &r.durable, r.runHot)
+}
+
+// handOver replaces the primary by that of "everpage primary".
+func (r *smallPrimaryRun) handOver(ctx context.Context) error {
+	bin, err := pgtest.Fetch(ctx, int(pgtest.DefaultMajor))
 	if err != nil {
 		return err
 	}
-	r.addResults(small, plain)
-	return r.addMemory("small primary")
+	if err := r.rest(ctx); err != nil {
+		return err
+	}
+	if err := r.node.call(ctx, nil, "history", "hand-over"); err != nil {
+		return err
+	}
+	if err := r.primary.Stop(ctx, pgtest.Fast); err != nil {
+		return err
+	}
+	r.copy, err = primarytest.New(primarytest.Config{
+		Binary: r.everpage, Dir: filepath.Join(r.dir, "copy"), Address: fmt.Sprint("127.0.0.1:", r.primary.Port()),
+		Args: []string{"--server", r.node.Address(), "--disk", fmt.Sprint(primaryDisk>>20, "MB"), "--pg-bin", bin}, Options: []string{"-k", r.primary.SocketDir()},
+	})
+	if err != nil {
+		return err
+	}
+	r.closers = append(r.closers, r.copy.KillMachine)
+	if err := r.copy.Start(); err != nil {
+		return err
+	}
+	if err := r.memory.add(r.copy.Pid()); err != nil {
+		return err
+	}
+	if err := commitSoon(ctx, r.primary.URI("postgres"), firstUpdate); err != nil {
+		return fmt.Errorf("%w; the copy says:\n%s", err, r.copy.Log())
+	}
+	return r.lose(ctx, r.primary)
+}
+
+func (r *smallPrimaryRun) measureManaged(ctx context.Context) error {
+	if err := r.measure(ctx, "managed", &r.managed.hot, r.runHot); err != nil {
+		return err
+	}
+	if err := r.moveWithImages(ctx, "off"); err != nil {
+		return err
+	}
+	if err := r.measure(ctx, "managed, without images", &r.withoutImages, r.runHot); err != nil {
+		return err
+	}
+	if _, err := r.primary.SQL(ctx, "postgres", "alter system set full_page_writes = on", "select pg_reload_conf()"); err != nil {
+		return err
+	}
+	return r.measureLargeLoads(ctx, "managed", &r.managed)
+}
+
+// moveWithImages sets full_page_writes, and empties the caches by a move to a new directory.
+func (r *smallPrimaryRun) moveWithImages(ctx context.Context, setting string) error {
+	if _, err := r.primary.SQL(ctx, "postgres", "alter system set full_page_writes = "+setting); err != nil {
+		return err
+	}
+	if err := r.node.call(ctx, nil, "history", "fail-over"); err != nil {
+		return err
+	}
+	if err := commitSoon(ctx, r.primary.URI("postgres"), firstUpdate); err != nil {
+		return err
+	}
+	_, err := secondsToAnswer(ctx, time.Now(), r.primary, "show full_page_writes", setting)
+	return err
 }
 
 // prepareTakeOver exports orders for bulk loads, and attaches the primary.
@@ -105,88 +216,69 @@ func (r *mountRun) takeOver(ctx context.Context, limit int64) error {
 	return r.startMounted(ctx, r.primary, "--in-place", "--take-over", "--disk", fmt.Sprint(limit>>20, "MB"))
 }
 
-// measureMoves replaces the primary several times by a small one.
-func (r smallPrimaryRun) measureMoves(ctx context.Context) error {
+func (r *smallPrimaryRun) loadDuration() time.Duration { return 2 * r.mount.duration }
+
+func (r *smallPrimaryRun) measureLargeLoads(ctx context.Context, name string, into *primaryResults) error {
+	if err := r.measure(ctx, name+", uniform", &into.uniform, r.runUniform); err != nil {
+		return err
+	}
+	return r.measure(ctx, name+", bulk", &into.bulk, r.runBulkLoad)
+}
+
+// measure runs a load on a primary that is at rest.
+func (r *smallPrimaryRun) measure(ctx context.Context, name string, into *loadResult, load func(context.Context, *loadResult) error) error {
 	if err := r.rest(ctx); err != nil {
 		return err
 	}
-	var seconds series
-	for range r.coldRuns() {
-		want, err := r.primary.Value(ctx, "postgres", firstUpdateResult)
-		if err != nil {
-			return err
-		}
-		if err := r.lose(ctx, r.primary); err != nil {
-			return err
-		}
-		settle()
-		began := time.Now()
-		if err := r.takeOver(ctx, primaryDisk); err != nil {
-			return err
-		}
-		if err := seconds.add(secondsToAnswer(ctx, began, r.primary, firstUpdate, want)); err != nil {
-			return err
-		}
+	progress("primary: %s begins", name)
+	stopSampling := repeat(func() { into.sample(r.copy) })
+	err := load(ctx, into)
+	stopSampling()
+	if err != nil {
+		return fmt.Errorf("%s: %w", name, err)
 	}
-	ours := of("move", "s", seconds...)
-	r.report.add("first commit of a successor: "+r.size, "≤ 2 s", ours.Median <= 2,
-		"from `restore --in-place --take-over --mount --disk 1GB` to an update that the node has confirmed, after the primary was stopped and deleted", ours)
+	progress("primary: %+v", *into)
 	return nil
 }
 
-func (r smallPrimaryRun) loadDuration() time.Duration { return 5 * r.mount.duration }
-
-// runLoads measures the primary. mount is the process of its mount, or 0.
-func (r smallPrimaryRun) runLoads(ctx context.Context, mount int) (results primaryResults, err error) {
-	if err := r.memory.add(r.primary.Pid()); err != nil {
-		return results, err
+// runHot also counts the uploads, including those of a backup afterwards.
+func (r *smallPrimaryRun) runHot(ctx context.Context, into *loadResult) error {
+	if err := r.node.call(ctx, nil, "backup", "now"); err != nil {
+		return err
 	}
-	for _, load := range []struct {
-		name   string
-		result *loadResult
-		run    func(*loadResult) error
-	}{
-		{"hot", &results.hot, func(l *loadResult) error { return r.runTransactions(ctx, hotOrders, l) }},
-		{"uniform", &results.uniform, func(l *loadResult) error { return r.runTransactions(ctx, r.orders, l) }},
-		{"bulk", &results.bulk, func(l *loadResult) error { return r.runBulkLoad(ctx, l) }},
-	} {
-		if err := r.rest(ctx); err != nil {
-			return results, err
-		}
-		progress("primary: the %s load begins", load.name)
-		stopSampling := repeat(func() { r.sampleDisk(mount, load.result) })
-		err := load.run(load.result)
-		stopSampling()
-		if err != nil {
-			return results, fmt.Errorf("%s load: %w", load.name, err)
-		}
-		progress("primary: %+v", *load.result)
+	began := time.Now()
+	if err := r.runTransactions(ctx, hotOrders, into); err != nil {
+		return err
 	}
-	return results, nil
+	if err := r.node.call(ctx, nil, "backup", "now"); err != nil {
+		return err
+	}
+	uploaded, err := bytesWrittenSince(filepath.Join(r.dir, "bucket"), began)
+	into.uploaded = uploaded / (into.rate * r.loadDuration().Seconds())
+	return err
 }
 
-// sampleDisk measures the overlay, and the deleted files that the mount has open, such as its cache.
-func (r smallPrimaryRun) sampleDisk(mount int, into *loadResult) {
-	defer time.Sleep(500 * time.Millisecond)
-	if mount == 0 {
-		return
-	}
-	used := disk.Used(overlayOf(r.primary))
-	descriptors, _ := filepath.Glob(fmt.Sprintf("/proc/%d/fd/*", mount)) // the pattern is valid
-	for _, descriptor := range descriptors {
-		var st syscall.Stat_t
-		if syscall.Stat(descriptor, &st) == nil && st.Nlink == 0 {
-			used += st.Blocks * 512
+func bytesWrittenSince(dir string, since time.Time) (bytes float64, _ error) {
+	err := filepath.Walk(dir, func(_ string, info fs.FileInfo, err error) error {
+		if errors.Is(err, fs.ErrNotExist) { // an upload was just completed
+			return nil
 		}
-	}
-	into.peakDisk = max(into.peakDisk, float64(used>>20))
-	into.peakWAL = max(into.peakWAL, float64(disk.Used(filepath.Join(overlayOf(r.primary), "pg_wal"))>>20))
+		if err == nil && info.Mode().IsRegular() && info.ModTime().After(since) {
+			bytes += float64(info.Size())
+		}
+		return err
+	})
+	return bytes, err
+}
+
+func (r *smallPrimaryRun) runUniform(ctx context.Context, into *loadResult) error {
+	return r.runTransactions(ctx, r.orders, into)
 }
 
 var choiceOfOrder = regexp.MustCompile(`(?m)^\\set n .*$`)
 
 // runTransactions runs the shop's load on the first so many orders, all equally often.
-func (r smallPrimaryRun) runTransactions(ctx context.Context, orders int, into *loadResult) (err error) {
+func (r *smallPrimaryRun) runTransactions(ctx context.Context, orders int, into *loadResult) (err error) {
 	logs := filepath.Join(r.dir, fmt.Sprint("latencies-", r.loads))
 	if err := r.primary.MakeDir(logs); err != nil {
 		return err
@@ -221,12 +313,12 @@ func loggedP99(dir string) (float64, error) {
 	return latencies.p99(), nil
 }
 
-func (r smallPrimaryRun) bulkBytes() float64 { return 5 * primaryDisk * r.share }
+func (r *smallPrimaryRun) bulkBytes() float64 { return 5 * primaryDisk * r.share }
 
 const createUnvacuumed = createLoaded + " with (autovacuum_enabled = off)"
 
 // runBulkLoad loads a new table, and drops it again.
-func (r smallPrimaryRun) runBulkLoad(ctx context.Context, into *loadResult) (err error) {
+func (r *smallPrimaryRun) runBulkLoad(ctx context.Context, into *loadResult) (err error) {
 	if _, err := r.primary.SQL(ctx, "postgres", createUnvacuumed); err != nil {
 		return err
 	}
@@ -252,20 +344,30 @@ func (r *mountRun) repeatExport(ctx context.Context, bytes float64) (float64, er
 	return float64(len(copies)) * float64(info.Size()) / 1e6 / time.Since(began).Seconds(), nil
 }
 
-func (r smallPrimaryRun) addResults(small, plain primaryResults) {
-	const ours, peer = "small primary", "plain directory"
-	r.report.compare("transactions if the working set fits: "+r.size, "≥ 0.85×", small.hot.rate >= 0.85*plain.hot.rate,
-		fmt.Sprintf("%d clients run the shop's load on %d orders for %.0f s, from empty caches. Both primaries have data checksums, `max_wal_size = %s`, "+
-			"and %d MiB of memory including the page cache and the mount. Commits wait for the same node, which shares their cores and their disk",
+func (r *smallPrimaryRun) addResults() {
+	const ours, peer, largePeer = "Everpage", "plain directory", "with the large WAL"
+	small, plain, lean := r.managed, r.plain, r.withoutImages
+	r.report.compare("transactions if the working set fits: "+r.size, "≥ 1.3×", small.hot.rate >= 1.3*plain.hot.rate,
+		fmt.Sprintf("%d clients run the shop's load on %d orders for %.0f s, from empty caches, under `everpage primary --disk 1GB`. All primaries have data checksums, "+
+			"`max_wal_size = %s`, and %d MiB of memory including the page cache and the mount. Commits wait for the same node, which shares their cores and their disk",
 			loadClients, hotOrders, r.loadDuration().Seconds(), primaryMaxWAL, primaryMemory>>20),
-		of(ours, "tps", small.hot.rate), of(peer, "tps", plain.hot.rate))
-	r.report.compare("their latency at p99", "≤ 2×", small.hot.p99 <= 2*plain.hot.p99, "", of(ours, "ms", small.hot.p99), of(peer, "ms", plain.hot.p99))
-	r.report.compare("transactions with uniform keys", "≥ 0.4×", small.uniform.rate >= 0.4*plain.uniform.rate, "the same on all orders",
+		of(ours, "tps", small.hot.rate), of(peer, "tps", plain.hot.rate), of("p99", "ms", small.hot.p99), of("the baseline's", "ms", plain.hot.p99))
+	r.report.compare("the same without page images", "≥ 1.8×", lean.rate >= 1.8*plain.hot.rate, "`full_page_writes = off`, which the baseline cannot safely have",
+		of(ours, "tps", lean.rate), of(peer, "tps", plain.hot.rate), of("p99", "ms", lean.p99))
+	r.report.compare("that beside a large WAL", "≥ 1.25×", lean.rate >= 1.25*r.largeWAL.rate, "the baseline has `max_wal_size = "+largeMaxWAL+"`, and so writes few images",
+		of(ours, "tps", lean.rate), of(largePeer, "tps", r.largeWAL.rate), of("the baseline's p99", "ms", r.largeWAL.p99))
+	r.report.compare("the same load on a durable mount", "", true, "`restore --take-over --mount --disk 1GB`, with page images",
+		of(ours, "tps", r.durable.rate), of(peer, "tps", plain.hot.rate))
+	r.report.compare("transactions with uniform keys", "≥ 0.8×", small.uniform.rate >= 0.8*plain.uniform.rate, "the same load on all orders, with page images",
 		of(ours, "tps", small.uniform.rate), of(peer, "tps", plain.uniform.rate), of("p99", "ms", small.uniform.p99), of("the baseline's", "ms", plain.uniform.p99))
-	r.report.compare("a bulk load: "+number(r.bulkBytes()/1e9)+" GB", "≥ 0.5×", small.bulk.rate >= 0.5*plain.bulk.rate,
+	r.report.compare("a bulk load: "+number(r.bulkBytes()/1e9)+" GB", "≥ 0.7×", small.bulk.rate >= 0.7*plain.bulk.rate,
 		"`COPY` of orders into a table of text columns without indexes, in one transaction, including the next checkpoint",
 		of(ours, "MB/s", small.bulk.rate), of(peer, "MB/s", plain.bulk.rate))
-	peak := max(small.hot.peakDisk, small.uniform.peakDisk, small.bulk.peakDisk)
-	r.report.add("peak disk with `--disk 1GB`", "≤ 1024 MiB", peak <= primaryDisk>>20, "all files and the cache, sampled twice a second during the three loads",
-		of("peak", "MiB", peak), of("WAL alone", "MiB", max(small.hot.peakWAL, small.uniform.peakWAL, small.bulk.peakWAL)))
+	r.report.compare("uploads for a transaction without page images", "≤ 0.3×", lean.uploaded <= 0.3*small.hot.uploaded,
+		"all objects that are written during the first load, and by a backup after it",
+		of(ours, "kB", lean.uploaded/1e3), of("with images", "kB", small.hot.uploaded/1e3))
+	peak := small.hot.max(lean.footprint).max(small.uniform.footprint).max(small.bulk.footprint)
+	r.report.add("peak disk with `--disk 1GB`", "≤ 1024 MiB", peak.disk <= primaryDisk>>20, "all files and the cache, sampled twice a second during the loads",
+		of("peak", "MiB", peak.disk), of("WAL alone", "MiB", peak.wal))
+	r.report.add("peak memory of the mount", "≤ 256 MiB", peak.memory <= 256, "", of("peak", "MiB", peak.memory))
 }

@@ -3,14 +3,19 @@
 package e2e
 
 import (
+	"bytes"
 	"os"
+	"path/filepath"
 	"regexp"
 	"slices"
 	"syscall"
 	"time"
 
+	"everpage/cmd/clone"
 	"everpage/deploy/test/pgtest"
+	"everpage/deploy/test/primarytest"
 	pb "everpage/pageapi/pagepb/everpage/v1"
+	"everpage/wal/pg"
 	"everpage/wal/retry"
 )
 
@@ -119,8 +124,32 @@ func (s *failoverSite) cutPower(holder int) {
 	_ = s.copies[holder].KillMachine() // its mounts go with the disk
 	noError(s.t, s.disks[holder].Unmount(ctx))
 	noError(s.t, s.disks[holder].Mount(ctx))
+	s.tearPages(s.copies[holder])
 	s.awaitSuccessor(holder)
 	noError(s.t, s.network.Heal(ctx, machine))
+}
+
+// tearPages zeroes the second half of each page that a power cut has left of a copy's tables.
+func (s *failoverSite) tearPages(c *primarytest.Copy) {
+	const half = pg.BlockSize / 2
+	for _, dir := range c.Directories() {
+		paths, err := filepath.Glob(filepath.Join(clone.OverlayOf(dir), "base", "*", "*[0-9]"))
+		noError(s.t, err)
+		for _, path := range paths {
+			content, err := os.ReadFile(path)
+			noError(s.t, err)
+			f, err := os.OpenFile(path, os.O_WRONLY, 0)
+			noError(s.t, err)
+			zeroes := make([]byte, half)
+			for offset := half; offset+half <= len(content); offset += pg.BlockSize {
+				if !bytes.Equal(content[offset:offset+half], zeroes) { // holes stay holes
+					_, err := f.WriteAt(zeroes, int64(offset))
+					noError(s.t, err)
+				}
+			}
+			noError(s.t, f.Close())
+		}
+	}
 }
 
 func (s *failoverSite) cutPowerWithNode(holder int) {

@@ -32,13 +32,19 @@ import (
 )
 
 var (
-	failoverCount = flag.Int("failover-faults", 50, "number of faults in TestFailoversUnderFaults")
+	failoverCount = flag.Int("failover-faults", 50, "number of faults in TestFailoversUnderFaults and TestFailoversWithoutPageImages")
 	failoverOnly  = flag.String("failover-only", "", "regular expression for the names of those faults")
 )
 
 func TestFailoversUnderFaults(t *testing.T) {
 	s := newFailoverSite(t, int(pgtest.DefaultMajor))
 	s.run(s.drawSchedule(*failoverCount, *failoverOnly))
+}
+
+func TestFailoversWithoutPageImages(t *testing.T) {
+	s := newFailoverSite(t, int(pgtest.DefaultMajor), "-c", "full_page_writes=off")
+	s.run(s.drawSchedule(*failoverCount, *failoverOnly))
+	want(t, s.url(), "select full_page_writes::text from pg_control_checkpoint()", "false")
 }
 
 func TestFailoversOnEachMajor(t *testing.T) {
@@ -70,7 +76,8 @@ type failoverSite struct {
 	reads      atomic.Int64 // that were checked
 }
 
-func newFailoverSite(t *testing.T, major int) *failoverSite {
+// newFailoverSite passes options to both servers.
+func newFailoverSite(t *testing.T, major int, options ...string) *failoverSite {
 	files := t.TempDir()
 	s := &failoverSite{random: randtest.New(t), nodeToken: filepath.Join(files, "node-token"), adminCert: filepath.Join(files, "admin.pem")}
 	s.managed = &managed{t: t, args: []string{"--store", "file://" + t.TempDir()}, token: filepath.Join(files, "token")}
@@ -93,6 +100,7 @@ func newFailoverSite(t *testing.T, major int) *failoverSite {
 		disk, dir := newExt4(t, 2<<30)
 		s.disks = append(s.disks, disk)
 		c := s.newCopyIn(dir, s.network.Address(siteNodes+i)+":5432")
+		c.Options = append(c.Options, options...)
 		c.Wrapper = s.network.Enter(siteNodes + i)
 		c.LogFile = filepath.Join(files, fmt.Sprint("copy", i))
 	}

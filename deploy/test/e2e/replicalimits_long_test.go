@@ -161,15 +161,16 @@ func TestSmallReplicaKeepsNoHints(t *testing.T) {
 	r.replica.MustSQL(t, "postgres", "checkpoint") // a standby sets hints only for commits that it has flushed
 	r.wantRowsWithinLimit("postgres")
 	file := mustQuery(t, primary.URI("postgres"), "select pg_relation_filenode('wide')")
-	differences, _ := filepath.Glob(filepath.Join(r.overlay(), "*", "*", "*."+file+".*.diff"))
-	if len(differences) != 1 {
-		t.Fatalf("the table has the differences %v", differences)
-	}
-	info, err := os.Stat(differences[0])
+	files, err := overlay.ReadEvictions(r.overlay())
 	noError(t, err)
-	const index = 16 * pg.SegmentBlocks
-	if info.Size() > index {
-		t.Errorf("the differences take %d bytes", info.Size()-index)
+	var wide overlay.Evictions
+	for fork, counts := range files {
+		if fmt.Sprint(fork.Rel) == file && fork.Fork == pg.MainFork {
+			wide = counts
+		}
+	}
+	if wide.Pages == 0 || wide.Differing > 0 {
+		t.Errorf("%d pages are evicted, and %d have a difference", wide.Pages, wide.Differing)
 	}
 }
 

@@ -63,6 +63,17 @@ func dropCachesBelow(dir string) {
 // countEvicted counts the pages that the server of a mounted directory has written, and that are no longer local.
 func countEvicted(t *testing.T, dir string) (pages int) {
 	t.Helper()
+	files, err := overlay.ReadEvictions(clone.OverlayOf(dir))
+	noError(t, err)
+	for _, file := range files {
+		pages += file.Pages
+	}
+	return pages + countEvictedByRelease(t, dir)
+}
+
+// countEvictedByRelease reads the page maps of the releases up to 0.7.
+func countEvictedByRelease(t *testing.T, dir string) (pages int) {
+	t.Helper()
 	const mapHeader, stateEvicted = 512, 2
 	maps, err := filepath.Glob(filepath.Join(clone.OverlayOf(dir), ".everpage", "pages", "*[0-9]"))
 	noError(t, err)

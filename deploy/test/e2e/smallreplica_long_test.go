@@ -126,8 +126,7 @@ func (r *smallReplica) awaitReplayed(s *pgtest.Server, end pg.LSN) {
 // crash kills the node and the mount, once eviction has begun.
 func (r *smallReplica) crash() {
 	eventually(r.t, "the replica evicts pages", func() (bool, string) {
-		differences, _ := filepath.Glob(filepath.Join(r.overlay(), "*", "*", "*.diff"))
-		return len(differences) > 0, r.replica.LogTail()
+		return countEvicted(r.t, r.replica.DataDir()) > 0, r.replica.LogTail()
 	})
 	r.node.Kill9()
 	noError(r.t, r.node.StartAgain(r.t.Context()))

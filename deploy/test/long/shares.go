@@ -263,6 +263,12 @@ var shares = []share{
 		slice: []string{"-failover-faults=16"},
 	},
 	{
+		name: "failovers-without-images", suite: "mounts", minutes: 6,
+		setup: networkTools,
+		tests: []string{"TestFailoversWithoutPageImages"},
+		slice: []string{"-failover-faults=16"},
+	},
+	{
 		name: "failover-majors", suite: "mounts", minutes: 2,
 		setup: networkTools,
 		tests: []string{"TestFailoversOnEachMajor/$major"},

@@ -60,7 +60,7 @@ func (c *Copy) KillMachine() error {
 	c.Kill()
 	var errs []error
 	for _, dir := range c.Directories() {
-		errs = append(errs, fusefs.Abort(dir))
+		errs = append(errs, fusefs.Abort(dir), fusefs.Abort(fusefs.WALPoint(dir)))
 	}
 	return errors.Join(errs...)
 }

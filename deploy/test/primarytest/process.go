@@ -58,6 +58,9 @@ func (p *Process) Running() bool {
 // Signal sends a signal to the command alone.
 func (p *Process) Signal(s syscall.Signal) { _ = p.cmd.Process.Signal(s) } // it may have exited
 
+// Pid returns the process ID of the command.
+func (p *Process) Pid() int { return p.cmd.Process.Pid }
+
 // ExitCode waits for the command.
 func (p *Process) ExitCode() int {
 	<-p.done

@@ -39,7 +39,8 @@ type directory struct {
 	host   *copyHost
 	forced bool // an administrator has accepted the loss of commits
 
-	shutdown atomic.Uint64 // as in primary.Directory
+	shutdown atomic.Uint64 // the checkpoint with which its server has ended, or 0
+	sealed   atomic.Uint64 // the same, once it is durable
 	answers  atomic.Bool   // its server admits clients
 	mayLag   atomic.Bool   // its machine has frozen or drifted since the server started, so that may answer for too long
 }
@@ -226,7 +227,7 @@ func (p *copyProcess) Directories() (list []primary.Directory, _ error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for _, d := range p.directories {
-		list = append(list, primary.Directory{ID: d.id, Shutdown: pg.LSN(d.shutdown.Load())})
+		list = append(list, primary.Directory{ID: d.id, Shutdown: pg.LSN(d.sealed.Load())})
 	}
 	return list, nil
 }
@@ -252,7 +253,24 @@ func (p *copyProcess) Seed(context.Context, string) (primary.Seed, error) {
 }
 
 // Deliver implements primary.Machine. A simulated server has no files to pass on.
-func (p *copyProcess) Deliver(context.Context, string) error { return p.proceed() }
+func (p *copyProcess) Deliver(_ context.Context, id string) (pg.LSN, error) {
+	d := p.directory(id)
+	if err := p.proceed(); err != nil || d == nil {
+		return 0, err
+	}
+	return pg.LSN(d.shutdown.Load()), nil
+}
+
+// Retire implements primary.Machine.
+func (p *copyProcess) Retire(_ context.Context, id string) error {
+	time.Sleep(time.Second) // for the disk
+	d := p.directory(id)
+	if err := p.proceed(); err != nil || d == nil {
+		return err
+	}
+	d.sealed.Store(d.shutdown.Load())
+	return nil
+}
 
 // Write implements primary.Machine.
 func (p *copyProcess) Write(ctx context.Context, command *takeover.TakeOver, _ string, at pageapi.Position) error {
@@ -300,6 +318,7 @@ func (p *copyProcess) Start(_ context.Context, id, setting string) (primary.Serv
 	}
 	d.successor.Continue()
 	d.shutdown.Store(0)
+	d.sealed.Store(0)
 	d.mayLag.Store(false)
 	d.answers.Store(true)
 	p.server = server

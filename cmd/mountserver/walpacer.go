@@ -1,0 +1,65 @@
+package mountserver
+
+import (
+	"sync"
+	"time"
+)
+
+const (
+	// walHeadroom is the share of the limit above the ceiling for pages, at which WAL is slowest.
+	walHeadroom = 7
+	// walPacedFor is the time for which the room up to there lasts at the highest speed that is admitted.
+	walPacedFor = 2 * time.Second
+	// longestSegmentDelay lets commits and checkpoints go on, without which no space is freed.
+	longestSegmentDelay = time.Second
+)
+
+// walPacer limits how fast a primary begins WAL segments. The kernel buffers the pages of a disposable mount, so that
+// their throttle reaches the writer late. Its WAL would meanwhile exceed the limit, or outrun the slots of the nodes.
+type walPacer struct {
+	budget *budget
+
+	mu      sync.Mutex
+	newest  string    // the position of the last segment that was begun
+	beganAt time.Time // of that
+}
+
+// admit is called whenever a segment is opened for writing.
+func (p *walPacer) admit(cancel <-chan struct{}, segment segmentName) {
+	previous, isNew := p.begin(segment)
+	if !isNew {
+		return
+	}
+	b := p.budget
+	b.active.Store(true)
+	b.delay(cancel, func(time.Duration) bool {
+		room := b.throttle.ceiling() - b.used() // the ceiling may be too high to add to
+		isEarly := room < b.limit.Load() && time.Since(previous) < segmentInterval(b.segmentSize.Load(), room+b.share(walHeadroom))
+		if isEarly {
+			signal(b.pressure)
+		}
+		return isEarly
+	})
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.beganAt = time.Now()
+}
+
+// begin reports whether a segment is opened for the first time, and when the previous one was.
+func (p *walPacer) begin(segment segmentName) (previous time.Time, isNew bool) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if segment.position <= p.newest {
+		return time.Time{}, false
+	}
+	p.newest = segment.position
+	return p.beganAt, true
+}
+
+// segmentInterval returns the least time between two segments while there is room for so many bytes.
+func segmentInterval(segmentSize, room int64) time.Duration {
+	if room <= 0 {
+		return longestSegmentDelay
+	}
+	return min(time.Duration(float64(walPacedFor)*float64(segmentSize)/float64(room)), longestSegmentDelay)
+}
