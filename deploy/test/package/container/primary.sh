@@ -35,7 +35,11 @@ endpoints() {
 	kube get endpointslices --selector kubernetes.io/service-name=db --output json |
 		"$tools/bin/jq" -r "[.items[].endpoints[]? | select(.conditions.ready) | $1] | join(\" \")"
 }
-has_one_endpoint_but() { [[ $(endpoints .nodeName) =~ ^node[0-9]$ ]] && [ "$(endpoints .nodeName)" != "$1" ]; }
+has_one_endpoint_but() {
+	local nodes
+	nodes=$(endpoints .nodeName)
+	[[ $nodes =~ ^node[0-9]$ ]] && [ "$nodes" != "$1" ]
+}
 behind_service() { inside env PGPASSWORD="$(cat "$work/source/deploy/kubernetes/postgres.secret")" "$postgres/psql" -h "$(endpoints '.addresses[0]')" -U postgres -XAtqc "$1"; }
 has_spare() { member 0 status --source shop | grep '^spare'; }
 
