@@ -10,7 +10,6 @@ import (
 	"net"
 	"os"
 	"path/filepath"
-	"slices"
 	"sync"
 	"time"
 
@@ -60,6 +59,7 @@ type Raft struct {
 	fresh     bool
 	stop      context.CancelFunc
 	running   sync.WaitGroup
+	transfers transfers
 
 	diverged, forgotten             chan struct{}
 	reportDiverged, reportForgotten func() // close them
@@ -307,24 +307,6 @@ func (r *Raft) Demote(ctx context.Context, id string) error {
 // Remove removes a node. It must be called on the leader.
 func (r *Raft) Remove(ctx context.Context, id string) error {
 	return leadership(wait(ctx, r.raft.RemoveServer(raft.ServerID(id), 0, transportTimeout)))
-}
-
-// Transfer transfers leadership to another voter, if there is one.
-func (r *Raft) Transfer(ctx context.Context) error {
-	return wait(ctx, r.raft.LeadershipTransfer())
-}
-
-// TransferTo transfers leadership to the given voter.
-func (r *Raft) TransferTo(ctx context.Context, id string) error {
-	servers, err := r.Servers()
-	if err != nil {
-		return err
-	}
-	i := slices.IndexFunc(servers, func(s Server) bool { return s.ID == id && s.Voter })
-	if i < 0 {
-		return fmt.Errorf("node %s is not a voter and cannot become the leader", id)
-	}
-	return leadership(wait(ctx, r.raft.LeadershipTransferToServer(raft.ServerID(id), raft.ServerAddress(servers[i].Address))))
 }
 
 // Address returns this node's advertised Raft address.
