@@ -32,9 +32,14 @@ func (p *Retrying) persist(ctx context.Context, fn func() error) error {
 		backoff = retry.Backoff{Min: 200 * time.Millisecond, Max: 15 * time.Second}
 	}
 	began := time.Now()
+	var previous error
 	for failures := 1; ; failures++ {
 		wait := backoff.After(failures)
 		err := fn()
+		if previous != nil && errors.Is(err, context.DeadlineExceeded) {
+			return fmt.Errorf("%w; the attempt before: %v", err, previous)
+		}
+		previous = err
 		if err == nil || ctx.Err() != nil || !passing(err) || (p.For > 0 && time.Since(began)+wait > p.For) {
 			return err
 		}

@@ -118,11 +118,15 @@ func s3Error(op, name string, err error) error {
 	}
 	e := &Error{Op: op, Name: name, Err: err}
 	code, status := responseOf(err)
+	keys, lacksKeys := errors.AsType[credentialsError](err)
 	switch {
 	case errors.Is(err, ErrName):
 		e.Kind = ErrName
 	case errors.Is(err, context.Canceled), errors.Is(err, context.DeadlineExceeded):
-	case errors.As(err, new(credentialsError)):
+	case keys.renewal:
+		e.Kind = ErrUnavailable
+		e.summary = "the credentials for the object store could not be renewed"
+	case lacksKeys:
 		e.Kind = ErrAuth
 		e.summary = "no credentials were found for the object store (in a file, they are named aws_access_key_id and aws_secret_access_key)"
 	case errors.As(err, new(*tls.CertificateVerificationError)):

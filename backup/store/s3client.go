@@ -31,6 +31,7 @@ type connection struct {
 	provider  Provider
 	stalled   atomic.Int32 // unfinished operations that have stalled
 	slowUntil atomic.Int64 // Unix time; see slowMemory
+	hadKeys   atomic.Bool  // a request has succeeded
 
 	mu     sync.Mutex
 	client *s3.Client
@@ -77,8 +78,11 @@ func loadConfig(ctx context.Context, opt S3Options) (aws.Config, error) {
 	return cfg, nil
 }
 
-// interrupted makes the SDK also retry a request that stalled, or whose response broke off.
+// interrupted makes the SDK also retry a request that stalled, whose response broke off, or whose keys could not be renewed.
 func interrupted(err error) aws.Ternary {
+	if keys, _ := errors.AsType[credentialsError](err); keys.renewal {
+		return aws.TrueTernary
+	}
 	_, status := responseOf(err)
 	if errors.Is(err, errStalled) || status == http.StatusOK && errors.As(err, new(*smithy.DeserializationError)) {
 		return aws.TrueTernary
@@ -89,7 +93,7 @@ func interrupted(err error) aws.Ternary {
 func (c *connection) newClient(cfg aws.Config) *s3.Client {
 	return s3.NewFromConfig(cfg, func(o *s3.Options) {
 		o.HTTPClient = stallClient{o.HTTPClient, c.opt.Stall}
-		o.Credentials = credentials{o.Credentials}
+		o.Credentials = credentials{o.Credentials, c}
 		o.APIOptions = append(o.APIOptions, c.trackOperation)
 		o.Logger = logging.Nop{} // its warnings repeat errors, and bypass the node's log
 		o.UsePathStyle = c.opt.PathStyle
@@ -106,9 +110,15 @@ func (c *connection) newClient(cfg aws.Config) *s3.Client {
 
 // credentials marks the errors of the SDK's search for keys. That ends with a request to the machine's metadata service,
 // whose failure would look like one of the object store.
-type credentials struct{ aws.CredentialsProvider }
+type credentials struct {
+	aws.CredentialsProvider
+	conn *connection
+}
 
-type credentialsError struct{ cause error }
+type credentialsError struct {
+	cause   error
+	renewal bool // earlier keys have worked
+}
 
 func (e credentialsError) Error() string { return e.cause.Error() }
 
@@ -116,7 +126,7 @@ func (e credentialsError) Error() string { return e.cause.Error() }
 func (c credentials) Retrieve(ctx context.Context) (aws.Credentials, error) {
 	keys, err := c.CredentialsProvider.Retrieve(ctx)
 	if err != nil && ctx.Err() == nil {
-		return keys, credentialsError{err}
+		return keys, credentialsError{cause: err, renewal: c.conn.hadKeys.Load()}
 	}
 	return keys, err
 }
@@ -138,6 +148,9 @@ func call[T any](ctx context.Context, c *connection, request func(*s3.Client) (T
 		c.client = client
 		c.mu.Unlock()
 		out, err = request(client)
+	}
+	if err == nil {
+		c.hadKeys.Store(true)
 	}
 	return out, err
 }

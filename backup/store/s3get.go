@@ -68,8 +68,8 @@ func (d *download) open() error {
 	} else if err != nil {
 		return s3Error("get", d.name, err)
 	}
-	if got := aws.ToString(out.ContentRange); in.Range != nil && !strings.HasPrefix(got, fmt.Sprintf("bytes %d-", d.offset)) {
-		err = fmt.Errorf("%w: requested %q, received %q", errRangeIgnored, *in.Range, got)
+	if got := aws.ToString(out.ContentRange); !beginsAt(got, d.offset) {
+		err = fmt.Errorf("%w: requested %q, received %q", errRangeIgnored, aws.ToString(in.Range), got)
 	} else if d.etag != "" && d.etag != aws.ToString(out.ETag) {
 		err = errors.New("the object was replaced during the download")
 	}
@@ -82,6 +82,15 @@ func (d *download) open() error {
 	}
 	d.ReadCloser, d.etag = out.Body, aws.ToString(out.ETag)
 	return nil
+}
+
+// beginsAt reports whether a response begins at an offset. Without a range it has the whole object, with which RFC 9110
+// lets a service answer any request.
+func beginsAt(contentRange string, offset int64) bool {
+	if contentRange == "" {
+		return offset == 0
+	}
+	return strings.HasPrefix(contentRange, fmt.Sprintf("bytes %d-", offset))
 }
 
 // Read implements io.Reader.

@@ -2,6 +2,7 @@ package store_test
 
 import (
 	"bytes"
+	"context"
 	"crypto/rand"
 	"errors"
 	"fmt"
@@ -9,6 +10,7 @@ import (
 	"maps"
 	"net/http"
 	"net/http/httptest"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -104,5 +106,36 @@ func TestFailedResumptionIsNeitherDamageNorTheEnd(t *testing.T) {
 				}
 			}
 		}
+	}
+}
+
+func TestWholeObjectAnswersOnlyARangeFromItsStart(t *testing.T) {
+	s := openServed(t, func(w http.ResponseWriter, _ *http.Request, _ int64) { fmt.Fprint(w, "whole") })
+	for length, want := range map[int64]string{5: "whole", 2: "wh"} {
+		if got, err := store.ReadAll(t.Context(), s, "x", 0, length); err != nil || string(got) != want {
+			t.Errorf("%d bytes: got %q, %v", length, got, err)
+		}
+	}
+	if got, err := store.ReadAll(t.Context(), s, "x", 0, 6); !errors.Is(err, store.ErrTruncated) {
+		t.Errorf("beyond the end: got %q, %v", got, err)
+	}
+	if got, err := store.ReadAll(t.Context(), s, "x", 1, 4); err == nil {
+		t.Errorf("from the second byte: got %q", got)
+	}
+}
+
+func TestDeadlineDuringRetriesNamesTheCause(t *testing.T) {
+	ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+	defer cancel()
+	s := openServed(t, func(w http.ResponseWriter, _ *http.Request, number int64) {
+		if number > 1 {
+			<-ctx.Done()
+			time.Sleep(100 * time.Millisecond)
+		}
+		s3test.Refuse(w, http.StatusServiceUnavailable, "SlowDown", "")
+	})
+	_, err := store.ReadAll(ctx, s, "x", 0, -1)
+	if !errors.Is(err, context.DeadlineExceeded) || !strings.Contains(err.Error(), "SlowDown") {
+		t.Errorf("got %v", err)
 	}
 }

@@ -29,8 +29,9 @@ type stallClient struct {
 // operation is a request with all its attempts. The first is given a quarter of the limit until its response begins,
 // because a new connection usually helps. That does not apply while the service is known to be slow.
 type operation struct {
-	stalls int
-	conn   *connection
+	stalls  int
+	conn    *connection
+	failure error // of the last attempt that ended before the caller's context
 }
 
 // slowMemory is how long a service counts as slow after a request that succeeded despite a long wait.
@@ -45,9 +46,27 @@ func (c *connection) trackOperation(stack *middleware.Stack) error {
 	) {
 		op := &operation{conn: c}
 		defer func() { c.stalled.Add(-int32(min(op.stalls, 1))) }()
-		return next.HandleInitialize(context.WithValue(ctx, operationKey{}, op), in)
+		out, metadata, err := next.HandleInitialize(context.WithValue(ctx, operationKey{}, op), in)
+		if errors.Is(err, context.DeadlineExceeded) && op.failure != nil {
+			err = fmt.Errorf("%w; the attempt before: %v", err, op.failure)
+		}
+		return out, metadata, err
 	}
-	return stack.Initialize.Add(middleware.InitializeMiddlewareFunc("TrackOperation", track), middleware.Before)
+	if err := stack.Initialize.Add(middleware.InitializeMiddlewareFunc("TrackOperation", track), middleware.Before); err != nil {
+		return err
+	}
+	return stack.Deserialize.Add(middleware.DeserializeMiddlewareFunc("NoteFailure", noteFailure), middleware.Before)
+}
+
+// noteFailure keeps the error of an attempt, which the SDK drops if the deadline passes during its retries.
+func noteFailure(ctx context.Context, in middleware.DeserializeInput, next middleware.DeserializeHandler) (
+	middleware.DeserializeOutput, middleware.Metadata, error,
+) {
+	out, metadata, err := next.HandleDeserialize(ctx, in)
+	if op, tracked := ctx.Value(operationKey{}).(*operation); tracked && ctx.Err() == nil {
+		op.failure = err
+	}
+	return out, metadata, err
 }
 
 // Stalled returns an error while a request is being retried after a stall, which may take minutes to fail.
