@@ -83,7 +83,10 @@ func connect(point string) (int, error) {
 		return 0, fmt.Errorf("FUSE is not available: %w", err)
 	}
 	options := fmt.Sprintf("fd=%d,rootmode=%o,user_id=0,group_id=0,max_read=%d,default_permissions,allow_other", fd, unix.S_IFDIR, requestBytes)
-	if err := unix.Mount("everpage", point, "fuse.everpage", unix.MS_NOSUID|unix.MS_NODEV, options); err != nil {
+	mount := func(options string) error {
+		return unix.Mount("everpage", point, "fuse.everpage", unix.MS_NOSUID|unix.MS_NODEV, options)
+	}
+	if err := mountLabeled(mount, options, selinuxLabel(point)); err != nil {
 		return 0, errors.Join(err, unix.Close(fd))
 	}
 	return fd, nil
@@ -93,7 +96,7 @@ func connect(point string) (int, error) {
 func mountRequirements() string {
 	privilege := "CAP_SYS_ADMIN"
 	if os.Geteuid() != 0 {
-		privilege = "a setuid fusermount3 that may gain CAP_SYS_ADMIN (no NoNewPrivileges)"
+		privilege = "a setuid fusermount3 that may gain CAP_SYS_ADMIN (no NoNewPrivileges; on Ubuntu, see docs/reference/containers.md)"
 	}
 	return "mounting requires /dev/fuse, " + privilege + ", and AppArmor and seccomp profiles that allow it " +
 		"(start a container with --device /dev/fuse --cap-add SYS_ADMIN)"
