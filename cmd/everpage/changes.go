@@ -40,11 +40,12 @@ func newChanges(g *globals) *cobra.Command {
 		Long: `Without arguments, list the candidates for an accident: unusual transactions, grouped into jobs,
 migrations and loads. One candidate is printed with its undo. Of several, up to five are listed by
 time, the latest and the largest among them, each with the command that shows its values and its
-undo. A table, --from and --to narrow them. Work that recurs, also in the week before the span, is
+undo. With --from or --to, all are listed. Work that recurs, also in the week before the span, is
 routine and takes one line; --limit, -o csv and -o json list its large transactions too. A row that
 was updated twice counts twice, and "at least" marks totals whose rows were not all counted.
 
-With a table, list every transaction that changed it or its partitions, however small.
+With a table, list every transaction that changed it or its partitions, however small. Its
+candidates have no other transactions.
 
 With --xid, --episode, --touching or --kind, show the rows that the selected transactions changed,
 old and new, and the logical messages of the last one. This starts private clones. A number in place
@@ -199,8 +200,11 @@ func (f *changesFlags) annotate(cmd *cobra.Command, g *globals, client *pageapi.
 	}
 	defer showElapsed(g, "searching for accidents")()
 	reader := changelist.Person
-	if g.output == "json" {
+	switch {
+	case g.output == "json":
 		reader = changelist.Program
+	case f.span.From != "", f.span.To != "":
+		reader = changelist.PersonWithPeriod
 	}
 	if err := advisor.Annotate(cmd.Context(), list, reader); err != nil {
 		return err

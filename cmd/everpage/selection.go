@@ -152,6 +152,9 @@ func (s *selectionFlags) withSet(cmd *cobra.Command, g *globals, targets *target
 				return err
 			}
 		}
+		if s.exactness() == changelist.Inexact {
+			set.Notes = append(set.Notes, changelist.InexactNote)
+		}
 		set.Notes = append(set.Notes, s.reusedXIDNotes(cmd, g, source.Pages, set, typed)...)
 		// A transaction may have written before the span in which it committed.
 		return targets.WithHistory(ctx, pageapi.Position{Branch: set.Branch, LSN: set.Last().End}, func() error { return fn(set) })
@@ -165,6 +168,13 @@ func (s *selectionFlags) withSet(cmd *cobra.Command, g *globals, targets *target
 		}
 	}
 	return read(rowout.Span{Branch: lineage})
+}
+
+func (s *selectionFlags) exactness() changelist.Exactness {
+	if slices.ContainsFunc(s.codes, func(c changelist.Code) bool { return c.Exactness == changelist.Inexact }) {
+		return changelist.Inexact
+	}
+	return changelist.Exact
 }
 
 // addEpisode adds the transactions of one --episode to those of --xid.
@@ -192,7 +202,7 @@ func (s *selectionFlags) pinEpisode(ctx context.Context, pages *pageapi.Client, 
 		s.Episode = s.codes[0].String()
 		return nil
 	}
-	all, err := changelist.SelectionOf(ctx, pages, set)
+	all, err := changelist.SelectionOf(ctx, pages, set, s.exactness())
 	if err != nil {
 		return err
 	}

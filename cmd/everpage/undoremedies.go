@@ -72,7 +72,7 @@ func (u *undoFlags) spellOffers(cmd *cobra.Command, g *globals, runner *remedy.R
 	for _, offer := range advice.Offers {
 		selection := u.Selection
 		if offer.Wider != nil {
-			selection = shortSelection(cmd.Context(), runner.Source, offer.Wider)
+			selection = u.shortSelection(cmd.Context(), runner.Source, offer.Wider)
 		}
 		offer.Command = u.repeat(cmd, selection, "skip-transactions") + g.selection() + spellFlags(offer.Flags)
 		if advice.NeedsDestination {
@@ -84,8 +84,8 @@ func (u *undoFlags) spellOffers(cmd *cobra.Command, g *globals, runner *remedy.R
 }
 
 // shortSelection names a set by a code if it can, and otherwise by its IDs.
-func shortSelection(ctx context.Context, source *rowchange.Source, set *rowchange.Set) (selection changelist.Selection) {
-	if short, err := changelist.SelectionOf(ctx, source.Pages, set); err == nil {
+func (u *undoFlags) shortSelection(ctx context.Context, source *rowchange.Source, set *rowchange.Set) (selection changelist.Selection) {
+	if short, err := changelist.SelectionOf(ctx, source.Pages, set, u.exactness()); err == nil {
 		return short
 	}
 	for _, t := range set.Transactions {

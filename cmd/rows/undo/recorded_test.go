@@ -234,6 +234,11 @@ func TestMigrations_Slow(t *testing.T) {
 			setup: threeRows + "alter table t add w int default 1", accident: "update t set w = 0; alter table t drop v", later: "update t set w = 2 where id = 1",
 			want: "(1,2,10) (2,1,20) (3,1,)", conflicts: []string{"t id=1: a later transaction overwrote w"},
 		},
+		"restated": {
+			setup:    "create table t (id int primary key, a int, b int, updated_at timestamptz); insert into t values (1, 1, 1, '2026-01-01')",
+			accident: "update t set a = 0, b = 0, updated_at = now()", later: "update t set b = 5, updated_at = now()",
+			from: "(select id, a, b from t) t", want: "(1,0,5)", conflicts: []string{"t id=1: a later transaction overwrote b, updated_at"},
+		},
 		"rewritten": {setup: threeRows, accident: "alter table t drop v, add v int default 0", later: "cluster t using t_pkey", want: all},
 		"late_foreign_key": { // one to a partitioned table is restored after the rows
 			setup: partitioned + ";" + children, accident: "alter table c drop constraint c_up_fkey; truncate t, c", later: "insert into t values (1, 99)",

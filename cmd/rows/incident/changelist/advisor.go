@@ -98,7 +98,6 @@ type Incident struct {
 	Neighbors        []Neighbor `json:"neighbors,omitempty"`
 	OmittedNeighbors int        `json:"omitted_neighbors,omitempty"` // those that the list leaves out
 	caveats          []string   // the notes on how exact the selection is
-	wider            string     // a note with the command that also shows the adjoining work; it is never wrapped
 	repaired         string     // earlier work that it may have repaired
 
 	notes   []string
@@ -112,15 +111,11 @@ type Incident struct {
 func (i *Incident) addNotes(notes ...string) {
 	for _, note := range notes {
 		i.notes = append(i.notes, note)
-		i.addSentence(note)
+		if i.Note != "" {
+			note = ". " + strings.ToUpper(note[:1]) + note[1:]
+		}
+		i.Note += note
 	}
-}
-
-func (i *Incident) addSentence(note string) {
-	if i.Note != "" {
-		note = ". " + strings.ToUpper(note[:1]) + note[1:]
-	}
-	i.Note += note
 }
 
 // Advisor suggests commands. It starts no clone.

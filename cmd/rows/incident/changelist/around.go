@@ -170,8 +170,8 @@ func (a *Advisor) setOf(commits []*episode.Transaction) *rowchange.Set {
 }
 
 // newWork returns the work of some commits, without a summary.
-func (a *Advisor) newWork(ctx context.Context, commits []*episode.Transaction) (*Work, error) {
-	selection, err := SelectionOf(ctx, a.Source.Pages, a.setOf(commits))
+func (a *Advisor) newWork(ctx context.Context, commits []*episode.Transaction, exactness Exactness) (*Work, error) {
+	selection, err := SelectionOf(ctx, a.Source.Pages, a.setOf(commits), exactness)
 	if err != nil {
 		return nil, err
 	}
@@ -194,7 +194,11 @@ func (w *Work) includes(o *Work) bool {
 // addSeries offers a job, without and with its companions. The undo includes those if the surroundings show that the
 // application does not cause them otherwise.
 func (h *history) addSeries(ctx context.Context, r *Around, job *episode.Job) error {
-	members, err := h.newWork(ctx, job.Members)
+	exactness := Exact
+	if job.Recurs {
+		exactness = Inexact
+	}
+	members, err := h.newWork(ctx, job.Members, exactness)
 	if err != nil {
 		return err
 	}
@@ -208,24 +212,25 @@ func (h *history) addSeries(ctx context.Context, r *Around, job *episode.Job) er
 	}
 	r.Series = members
 	r.job = members
-	if len(job.Companions) > 0 {
-		all, err := h.newWork(ctx, job.WithCompanions())
-		if err != nil {
-			return err
-		}
-		all.Summary = fmt.Sprintf("With %d more that began and ended with the series: %s", all.Count-members.Count, describeGroups(job.Companions, job.Shape))
-		if slices.ContainsFunc(job.Companions, func(g episode.Group) bool { return g.Recurs }) {
-			all.Notes = append(all.Notes, "some of those also occur at other times, so this may include the application's own work")
-		} else if !job.OpenStart || !job.OpenEnd {
-			r.job = all
-		}
-		r.WithCompanions = all
+	if len(job.Companions) == 0 {
+		return nil
 	}
-	wider, err := h.showWith(ctx, r.job.Selection, job.Adjoining)
-	if wider != "" {
-		r.job.Notes = append(r.job.Notes, wider)
+	companionsRecur := slices.ContainsFunc(job.Companions, func(g episode.Group) bool { return g.Recurs })
+	if companionsRecur {
+		exactness = Inexact
 	}
-	return err
+	all, err := h.newWork(ctx, job.WithCompanions(), exactness)
+	if err != nil {
+		return err
+	}
+	all.Summary = fmt.Sprintf("With %d more that began and ended with the series: %s", all.Count-members.Count, describeGroups(job.Companions, job.Shape))
+	if companionsRecur {
+		all.Notes = append(all.Notes, "some of those also occur at other times, so this may include the application's own work")
+	} else if !job.OpenStart || !job.OpenEnd {
+		r.job = all
+	}
+	r.WithCompanions = all
+	return nil
 }
 
 // spanOfSeries selects all transactions in the time of a job that share its most destructive write.
@@ -315,11 +320,11 @@ func (a *Advisor) addSteps(ctx context.Context, r *Around, seed *episode.Transac
 	if job.Covers(e) {
 		return nil
 	}
-	steps, err := a.newWork(ctx, e.Members)
+	steps, err := a.newWork(ctx, e.Members, exactnessOf(e))
 	if err != nil {
 		return err
 	}
-	if slices.ContainsFunc([]*Work{r.Series, r.WithCompanions}, func(w *Work) bool { return w != nil && w.Show == steps.Show }) {
+	if slices.ContainsFunc([]*Work{r.Series, r.WithCompanions}, func(w *Work) bool { return w != nil && w.Count == steps.Count && w.includes(steps) }) {
 		return nil
 	}
 	steps.Summary = fmt.Sprintf("It is one of %d steps that ran together %s: %s", steps.Count, steps.period(), strings.Join(abridge(describeCounts(e.Counts)), "; "))
@@ -332,9 +337,5 @@ func (a *Advisor) addSteps(ctx context.Context, r *Around, seed *episode.Transac
 	if e.Job && (r.job == nil || (steps.includes(r.job) && !mayMixColumns)) {
 		r.job = steps
 	}
-	wider, err := a.showWith(ctx, steps.Selection, e.Adjoining)
-	if wider != "" {
-		steps.Notes = append(steps.Notes, wider)
-	}
-	return err
+	return nil
 }

@@ -25,8 +25,9 @@ type Reader int
 
 // The values of Reader.
 const (
-	Person  Reader = iota // gets the candidates of one screen, and an undo only if there is no choice to make
-	Program               // gets more candidates, each with its undo, and the episodes that have been undone
+	Person           Reader = iota // gets the candidates of one screen, and an undo only if there is no choice to make
+	Program                        // gets more candidates, each with its undo, and the episodes that have been undone
+	PersonWithPeriod               // is like Person, but has chosen the span, and gets all its candidates
 )
 
 // Annotate labels a list as MarkRoutine does, and adds its incidents, its runs, and the commands of the first incident.
@@ -45,8 +46,11 @@ func (a *Advisor) Annotate(ctx context.Context, l *List, reader Reader) error {
 	l.unlisted = l.countUnlisted()
 
 	limit := candidatesShown
-	if reader == Program {
+	switch reader {
+	case Program:
 		limit = maxIncidents
+	case PersonWithPeriod:
+		limit = len(candidates)
 	}
 	l.Incidents = latestAndLargest(candidates, limit)
 	l.OmittedIncidents = len(candidates) - len(l.Incidents)

@@ -103,6 +103,9 @@ func TestRecordedCandidates_Slow(t *testing.T) {
 	}
 	l.commit("grant select on a to public")
 	l.wantScreen(0, "5 of 7 candidates", show(accident), show(repair), show(later[2]), show(later[3]), show(later[4]), "2 left out")
+	if all := l.list(changelist.PersonWithPeriod); len(all.Incidents) != 7 || all.OmittedIncidents != 0 {
+		t.Errorf("%d candidates of a period are listed, and %d are not", len(all.Incidents), all.OmittedIncidents)
+	}
 	list := l.list(changelist.Program)
 	var losses []int64
 	for _, i := range list.Incidents {

@@ -1,7 +1,6 @@
 package changelist
 
 import (
-	"context"
 	"fmt"
 	"slices"
 	"strings"
@@ -27,16 +26,26 @@ const (
 	groupsNamed = 3
 )
 
+func exactnessOf(e *episode.Episode) Exactness {
+	if e.Normal >= possiblyMixed || e.Estimated {
+		return Inexact
+	}
+	return Exact
+}
+
 // caveats describes how the members of an episode may differ from an accident.
 func (f *findings) caveats(e *episode.Episode) (notes []string) {
 	switch {
 	case e.Normal >= probablyMixed && e.Run != nil:
 		notes = append(notes, fmt.Sprintf("this also selects about %.0f routine transactions that look alike; --touching with --matching can exclude them", e.Normal))
-	case e.Normal >= possiblyMixed, e.Estimated:
+	case exactnessOf(e) == Inexact:
 		notes = append(notes, "routine transactions look like its small ones, so the selection may be inexact; check its rows")
 	}
 	if groups := slices.Concat(e.Adjoining, e.LeftOut); len(groups) > 0 {
 		notes = append(notes, "this leaves out transactions that may belong to it: "+describeGroups(groups, episode.Shape{}))
+	}
+	if len(e.Unwanted) > 0 {
+		notes = append(notes, "this leaves out the rest of that work, which did not write to the table: "+describeGroups(e.Unwanted, episode.Shape{}))
 	}
 	pause := max(jobStall, silentGaps*e.Last.Sub(e.First)/time.Duration(e.Count))
 	switch {
@@ -78,16 +87,4 @@ func describeGroups(groups []episode.Group, known episode.Shape) string {
 		phrases = append(phrases, fmt.Sprintf("and %d more kinds", len(groups)-groupsNamed))
 	}
 	return strings.Join(phrases, "; ")
-}
-
-// showWith returns a note with the command that shows a job together with the work that adjoins it, or "" if none does.
-func (a *Advisor) showWith(ctx context.Context, job Selection, adjoining []episode.Group) (string, error) {
-	if len(adjoining) == 0 {
-		return "", nil
-	}
-	others, err := SelectionOf(ctx, a.Source.Pages, a.setOf(episode.CommitsOf(adjoining)))
-	if err != nil {
-		return "", err
-	}
-	return fmt.Sprintf("with what may have begun or ended it: everpage changes %s %s%s", job, others, a.Flags), nil
 }

@@ -35,12 +35,16 @@ type Code struct {
 	from, to pg.LSN   // the start of the first member's commit record, and the end of the last one's
 	runs     []uint64 // other commits, members, other commits, and so on; the first may be 0
 	checksum uint32   // of the members' IDs
+
+	Exactness Exactness
 }
 
 // The versions of a code.
 const (
 	plainCode      = 1
 	compressedCode = 2 // the varints are compressed with DEFLATE
+
+	inexactBit = 0x80 // is added to either
 )
 
 const (
@@ -61,12 +65,16 @@ func (c Code) String() string {
 	for _, n := range append([]uint64{uint64(c.from), uint64(c.to - c.from)}, c.runs...) {
 		varints = binary.AppendUvarint(varints, n)
 	}
+	var flags byte
+	if c.Exactness == Inexact {
+		flags = inexactBit
+	}
 	if len(varints) > maxPlainBytes && len(varints) <= maxInflatedBytes {
 		if compressed := deflate(varints); len(compressed) < len(varints) {
-			return sealCode(compressedCode, c.checksum, compressed)
+			return sealCode(compressedCode|flags, c.checksum, compressed)
 		}
 	}
-	return sealCode(plainCode, c.checksum, varints)
+	return sealCode(plainCode|flags, c.checksum, varints)
 }
 
 // sealCode puts a body between the header and the CRC, and encodes them.
@@ -113,7 +121,7 @@ func ParseCode(text string) (Code, error) {
 	if sealCode(version, checksum, body) != text {
 		return Code{}, invalid
 	}
-	varints, ok := varintsOf(version, body)
+	varints, ok := varintsOf(version&^inexactBit, body)
 	if !ok {
 		return Code{}, invalid
 	}
@@ -130,6 +138,9 @@ func ParseCode(text string) (Code, error) {
 		return Code{}, invalid
 	}
 	c := Code{from: pg.LSN(numbers[0]), to: pg.LSN(numbers[0] + numbers[1]), runs: numbers[2:], checksum: checksum}
+	if version&inexactBit != 0 {
+		c.Exactness = Inexact
+	}
 	if c.to <= c.from {
 		return Code{}, invalid
 	}

@@ -10,7 +10,7 @@ import (
 func TestLongCodeFitsAnArgument(t *testing.T) {
 	const members, maxArgument = 100_000, 128 << 10
 	random := rand.New(rand.NewPCG(1, 1))
-	code := Code{from: 1 << 24, to: 1 << 30, checksum: 7}
+	code := Code{from: 1 << 24, to: 1 << 30, checksum: 7, Exactness: Inexact}
 	for range members {
 		code.runs = append(code.runs, 1+random.Uint64N(8), 1)
 	}

@@ -50,7 +50,6 @@ func (l *List) onlyCandidate(i *Incident) []string {
 	for _, note := range i.notes {
 		lines = append(lines, wrap("note: "+rowout.Escape(note))...)
 	}
-	lines = append(lines, i.widerLines("")...)
 	if i.repaired != "" {
 		return append(lines, "This shows its values, and its undo:", commandLine(i.Show))
 	}
@@ -79,7 +78,6 @@ func (l *List) severalCandidates() []string {
 		if notes := slices.Concat(i.Labels(), i.caveats); len(notes) > 0 {
 			lines = append(lines, l.paragraph("  note: "+strings.Join(notes, "; "))...)
 		}
-		lines = append(lines, i.widerLines("  ")...)
 		lines = append(lines, commandLine(i.Show))
 	}
 	if groups := neighborhoods(listed); len(groups) > 0 {
@@ -90,7 +88,7 @@ func (l *List) severalCandidates() []string {
 		narrow = "Narrow them with --from TIME or --to TIME."
 	}
 	if l.OmittedIncidents > 0 {
-		narrow = fmt.Sprintf("These are the latest and the largest; %d left out. %s", l.OmittedIncidents, narrow)
+		narrow = fmt.Sprintf("These are the latest and the largest; %d left out. --from TIME or --to TIME lists all of a period.", l.OmittedIncidents)
 	}
 	lines = append(lines, wrap(narrow)...)
 	return append(lines, `Repeat --xid or --episode to select several. "everpage row history TABLE COLUMN=VALUE" starts from a damaged row.`)
@@ -127,13 +125,6 @@ func (i *Incident) headline() string {
 		text = fmt.Sprintf("%d transactions: %s", i.Count, text)
 	}
 	return text
-}
-
-func (i *Incident) widerLines(indent string) []string {
-	if i.wider == "" {
-		return nil
-	}
-	return []string{indent + "note: " + rowout.Escape(i.wider)}
 }
 
 func commandLine(command string) string { return "  " + rowout.Escape(command) }

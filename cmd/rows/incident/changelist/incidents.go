@@ -32,7 +32,7 @@ type findings struct {
 
 // search finds the episodes in a list's span, and sets Status and Routine of the list's transactions.
 //
-// For the list of one table, it also reads the notes of the whole span, and keeps only the episodes that have a member
+// For the list of one table, it also reads the notes of the whole span, and keeps only those members of episodes that are
 // in the list. The list's transactions without notes go to the search as evidence of their own.
 func (a *Advisor) search(ctx context.Context, l *List) (*findings, error) {
 	return a.searchBy(ctx, l, (*episode.Search).Find)
@@ -71,6 +71,7 @@ func (a *Advisor) searchBy(ctx context.Context, l *List, find func(*episode.Sear
 	}
 	if l.ofTable {
 		search.Wanted = func(t *episode.Transaction) bool { return l.index(t.End) >= 0 }
+		search.OnlyWanted = true
 	}
 	if f.Result, err = find(&search, ctx); err != nil {
 		return nil, err
@@ -150,18 +151,13 @@ func (f *findings) complete(ctx context.Context, i *Incident, withUndo bool) err
 	}
 	i.addNotes(i.caveats...)
 	i.addNotes(f.doubts(i)...)
-	wider, err := f.showWith(ctx, i.Selection, e.Adjoining)
-	if wider != "" {
-		i.addSentence(wider)
-		i.wider = wider
-	}
-	return err
+	return nil
 }
 
 // addCommands sets an incident's selection, its status and the command that shows it. withUndo adds an outline, which
 // yields the undo and what the members did to definitions.
 func (f *findings) addCommands(ctx context.Context, i *Incident, withUndo bool) error {
-	selection, err := SelectionOf(ctx, f.Source.Pages, &rowchange.Set{Branch: f.list.Branch, Transactions: i.members})
+	selection, err := SelectionOf(ctx, f.Source.Pages, &rowchange.Set{Branch: f.list.Branch, Transactions: i.members}, exactnessOf(i.episode))
 	if err != nil {
 		return err
 	}

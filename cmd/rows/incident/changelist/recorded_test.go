@@ -209,7 +209,7 @@ func TestRecordedCodes(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		selection, err := changelist.SelectionOf(t.Context(), r.Pages, set)
+		selection, err := changelist.SelectionOf(t.Context(), r.Pages, set, changelist.Exact)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -26,20 +26,33 @@ type Selection struct {
 	Database string             `json:"database,omitempty"` // of the tables
 }
 
+// Exactness tells whether a set of transactions that a search has found may include intended work.
+type Exactness int
+
+// The values of Exactness.
+const (
+	Exact Exactness = iota
+	Inexact
+)
+
+// InexactNote accompanies the rows and the undo of an Inexact selection.
+const InexactNote = "the selection may be inexact, because other work looks like some of its transactions; check its rows"
+
 // SelectionOf returns a short selection of exactly the transactions of a set.
 //
-// It always has their IDs. For more than a few it also has a code, unless an older release ingested a member and so did
-// not record what a code needs.
-func SelectionOf(ctx context.Context, pages *pageapi.Client, set *rowchange.Set) (s Selection, _ error) {
+// It always has their IDs. For more than a few, or to pass on that it is inexact, it also has a code, unless an older release
+// ingested a member and so did not record what a code needs.
+func SelectionOf(ctx context.Context, pages *pageapi.Client, set *rowchange.Set, exactness Exactness) (s Selection, _ error) {
 	const maxListed = 4
 	for _, t := range set.Transactions {
 		s.XIDs = append(s.XIDs, t.XID)
 	}
-	if len(s.XIDs) <= maxListed {
+	if len(s.XIDs) <= maxListed && exactness == Exact {
 		return s, nil
 	}
 	code, ok, err := codeOf(ctx, pages, set)
 	if err == nil && ok {
+		code.Exactness = exactness
 		s.Episode = code.String()
 	}
 	return s, err

@@ -33,6 +33,7 @@ type Episode struct {
 	Normal    float64 // the estimated number of routine transactions among the members
 	Adjoining []Group // of a job; see ends.adjoining
 	LeftOut   []Group // other nearby transactions that are no members, but may belong to it
+	Unwanted  []Group // the members that Search.OnlyWanted has removed
 
 	destroyed map[string]pg.LSN // for each object whose rows count as lost, an LSN at which it still had them
 	doubts    []Run             // where the transactions of LeftOut are to be found
@@ -144,6 +145,38 @@ func (f *finder) newEpisode(g *group) *Episode {
 	e.Cut = e.Job && f.beganEarlier(e)
 	e.byRows = e.byRows || e.Modified >= MassRows || e.Load || e.Run != nil
 	return e
+}
+
+// narrow describes an episode anew, by its wanted members. It still stands out.
+func (f *finder) narrow(e *Episode) {
+	var wanted []*departure
+	var unwanted []Group
+	for _, t := range e.Members {
+		if f.Wanted(t) {
+			wanted = append(wanted, f.departed[t.End])
+		} else {
+			unwanted = addByFirstWrite(unwanted, t)
+		}
+	}
+	if len(unwanted) == 0 {
+		return
+	}
+	byRows := e.byRows
+	*e = *f.newEpisode(newGroup(wanted...))
+	e.byRows, e.Unwanted = byRows, unwanted
+}
+
+func addByFirstWrite(groups []Group, t *Transaction) []Group {
+	var shape Shape
+	if len(t.Effects) > 0 {
+		shape.Writes = []Activity{t.Effects[0].Activity}
+	}
+	i := slices.IndexFunc(groups, func(g Group) bool { return slices.Equal(g.Shape.Writes, shape.Writes) })
+	if i < 0 {
+		return append(groups, Group{Shape: shape, Commits: []*Transaction{t}})
+	}
+	groups[i].Commits = append(groups[i].Commits, t)
+	return groups
 }
 
 func (f *finder) addEffect(e *Episode, t *Transaction, effect Effect) {
@@ -271,7 +304,7 @@ func (f *finder) addDoubts(e *Episode) {
 // content with those that it has found.
 func (f *finder) nameLeftOut(ctx context.Context, e *Episode) error {
 	named := map[pg.LSN]bool{}
-	for _, t := range slices.Concat(e.Members, CommitsOf(e.Adjoining)) {
+	for _, t := range slices.Concat(e.Members, CommitsOf(e.Adjoining), CommitsOf(e.Unwanted)) {
 		named[t.End] = true
 	}
 	extents := map[Activity]Bucket{}

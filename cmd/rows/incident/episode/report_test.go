@@ -126,6 +126,27 @@ func TestEndsOfJob(t *testing.T) {
 	}
 }
 
+func TestNamedTableSelectsOnlyItsWriters(t *testing.T) {
+	w := newWorld(0, 3*hour)
+	w.every(10*second, 2*ms, w.to, does(Insert, "visits", 1))
+	const rounds = 120
+	for n := range rounds {
+		w.commit(2*hour+time.Duration(2*n)*ms, does(Update, "services", 1))
+		w.commit(2*hour+time.Duration(2*n+1)*ms, does(Insert, "tiers", 1))
+	}
+	if whole := w.search(t); len(whole) != 1 || whole[0].Count != 2*rounds {
+		t.Fatalf("without a table, there are %d episodes", len(whole))
+	}
+	w.named = "tiers"
+	found := w.search(t)
+	if len(found) != 1 {
+		t.Fatalf("there are %d episodes", len(found))
+	}
+	if e := found[0]; e.Count != rounds || e.Modified != 0 || len(CommitsOf(e.Unwanted)) != rounds {
+		t.Errorf("it has %d members with %v, and names %d others", e.Count, e.Counts, len(CommitsOf(e.Unwanted)))
+	}
+}
+
 // Two alike transactions may be a mistake and its repair. A smaller one at a person's pace does not make them a job.
 func TestPairIsNoJob(t *testing.T) {
 	w := newWorld(0, 3*hour)

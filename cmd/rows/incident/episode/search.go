@@ -24,6 +24,8 @@ type Search struct {
 	OfTable []*Transaction
 	// Wanted, unless it is nil, keeps only the episodes that have such a member.
 	Wanted func(*Transaction) bool
+	// OnlyWanted also removes their other members.
+	OnlyWanted bool
 	// IsRecord reports whether a family is the table of a migration tool. It may be nil.
 	IsRecord func(family string) bool
 }
@@ -159,6 +161,9 @@ func (s *Search) Find(ctx context.Context) (*Result, error) {
 	}
 	jobs := 0
 	for _, e := range slices.Backward(r.Episodes) { // the History may count only the first tables exactly
+		if s.OnlyWanted {
+			f.narrow(e)
+		}
 		if e.Job && e.InEffect() && !e.Worst.isDDL() && !e.Load && jobs < maxSurveyedJobs {
 			jobs++
 			if err := f.addEnds(ctx, e); err != nil {

@@ -202,6 +202,10 @@ func (w *world) find(t *testing.T) *Result {
 			search.OfTable = append(search.OfTable, &c)
 		}
 	}
+	if w.named != "" {
+		search.Wanted = func(t *Transaction) bool { return t.hasEffect(func(e Effect) bool { return e.Family == w.named }) }
+		search.OnlyWanted = true
+	}
 	result, err := search.Find(t.Context())
 	if err != nil {
 		t.Fatal(err)

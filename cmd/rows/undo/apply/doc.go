@@ -79,6 +79,7 @@
 //	written, staged      a bit for each column that another transaction wrote afterwards
 //	edited, staged       the same for changed values only, and also between two of the transactions
 //	contested, planned   the names of the edited columns that rule out a merge (merge.go)
+//	restated, planned    the names of the written columns that were not edited
 //	stuck                a bit for each column with a change that cannot be reverted; NULL if there is none
 //
 // A staged row's old values were in use between the positions valid_from and valid_until. If the program's own DDL

@@ -128,6 +128,7 @@ func (s *step) match() string {
 //   - untouched says that no other transaction has written the row; otherwise writer names one.
 //   - unseen says that the row has a version that the history has not shown.
 //   - contested names the columns whose later changes rule out a merge.
+//   - restated names those that another transaction may have assigned, but has not changed.
 func (s *step) evidence() []string {
 	pending := "s.changed"
 	for _, c := range s.columns(func(c column) bool { return c.replacesDropped }) {
@@ -146,6 +147,7 @@ func (s *step) evidence() []string {
 		"(" + s.hasExpectedXmin() + ") IS NOT TRUE AS unseen",
 		"CASE WHEN s.writer <> '0' THEN s.writer WHEN NOT " + s.hasExpectedXmin() + " THEN t.xmin END AS writer",
 		s.contestedNames() + " AS contested",
+		s.restatedNames() + " AS restated",
 	}
 }
 

@@ -67,6 +67,16 @@ func (s *step) contestedNames() string {
 	return fmt.Sprintf("CASE WHEN %s THEN %s ELSE %s END", s.hasExpectedXmin(), s.editedNames(), namesWhere(s.columns(column.guardsMerge), isEdited))
 }
 
+// restatedNames is an array of the names of the columns in a pair of s and t that count as written, although their values
+// have stayed. It is NULL if no column was written.
+func (s *step) restatedNames() string {
+	isRestated := func(c column) string {
+		return allOf(hasColumnBit("written", c), "NOT "+hasColumnBit("edited", c), stillHasNewValue(c))
+	}
+	updated := s.columns(func(c column) bool { return c.updated && !c.restoredByDDL })
+	return "CASE WHEN s.written IS NOT NULL THEN " + namesWhere(updated, isRestated) + " END"
+}
+
 // namesWhere is an array of the names of those columns for which a test holds.
 func namesWhere(columns []column, test func(column) string) string {
 	names := each(columns, func(c column) string {
@@ -78,7 +88,8 @@ func namesWhere(columns []column, test func(column) string) string {
 // rejectUpdated makes conflicts of the rows that other transactions wrote, unless they can be merged. It also removes the
 // updates that have nothing left to revert.
 func (s *step) rejectUpdated(how merging) string {
-	const message = "coalesce('a later transaction overwrote '::pg_catalog.text || nullif(pg_catalog.array_to_string(unreverted, ', '), ''), " +
+	const changed = "ARRAY(SELECT c FROM pg_catalog.unnest(unreverted) c WHERE pg_catalog.array_position(restated, c) IS NULL)"
+	const message = "coalesce('a later transaction overwrote '::pg_catalog.text || nullif(pg_catalog.array_to_string(" + changed + ", ', '), ''), " +
 		"'a later transaction updated the row')"
 	filled := s.columns(func(c column) bool { return c.revertible() && c.replacesDropped })
 	updated := s.columns(func(c column) bool { return c.updated && !c.replacesDropped })
