@@ -87,17 +87,18 @@ func statusOf(err error) *pb.Status {
 	if err == nil {
 		return &pb.Status{}
 	}
-	return &pb.Status{Code: CodeOf(err), Message: pg.ValidText(err.Error()).(string), Lost: errors.Is(err, errReportedLost)}
+	return &pb.Status{Code: CodeOf(err), Message: pg.ValidText(err.Error()).(string), Lost: errors.Is(err, errReportedLost), Reason: ReasonOf(err)}
 }
 
 func errorOf(s *pb.Status) error {
 	if s.GetCode() == OK {
 		return nil
 	}
+	cause := WithReason(s.Reason, errors.New(s.Message))
 	if s.Code == Corrupt && s.Lost {
-		return ReportLost(errors.New(s.Message))
+		return ReportLost(cause)
 	}
-	return &Error{s.Code, errors.New(s.Message)}
+	return &Error{s.Code, cause}
 }
 
 var grpcCodes = map[Code]codes.Code{
@@ -112,7 +113,9 @@ func validError(err error) error {
 	if !ok || utf8.ValidString(s.Message()) {
 		return err
 	}
-	return status.Error(s.Code(), pg.Text(s.Message()))
+	valid := s.Proto()
+	valid.Message = pg.Text(s.Message())
+	return status.ErrorProto(valid)
 }
 
 // toGRPC makes a unary call's error.
@@ -127,7 +130,7 @@ func toGRPC(err error) error {
 	if e, ok := errors.AsType[*ReplayError](err); ok {
 		s, _ = s.WithDetails(&pb.Replaying{Branch: e.Branch, ReplayedLsn: uint64(e.Replayed), EndLsn: uint64(e.End), Growing: e.Growing})
 	}
-	return s.Err()
+	return StatusWithReason(s, ReasonOf(err)).Err()
 }
 
 // dialError is how gRPC wraps what the system said of a connection.
@@ -137,8 +140,8 @@ var dialError = regexp.MustCompile(`^connection error: desc = "(?:transport: )?(
 var errUnsupported = errors.New("does not support this call")
 
 // errTimeout is the error for a node that had not responded when the client stopped waiting.
-func errTimeout(address string) error {
-	return Errorf(Unavailable, "node %s did not respond in time", address)
+func errTimeout(address string) *Error {
+	return &Error{Unavailable, fmt.Errorf("node %s did not respond in time", address)}
 }
 
 // errQueued is the error of a request whose context ended while it waited for another request's answer.
@@ -166,18 +169,23 @@ func fromGRPC(address string, err error) error {
 			return &Error{Unavailable, &ReplayError{Branch: d.Branch, Replayed: pg.LSN(d.ReplayedLsn), End: pg.LSN(d.EndLsn), Growing: d.Growing}}
 		}
 	}
+	e := errorOfStatus(address, s)
+	return &Error{e.Code, WithReason(reasonOfStatus(s), e.Err)}
+}
+
+func errorOfStatus(address string, s *status.Status) *Error {
 	switch s.Code() {
 	case codes.Unavailable:
-		return Errorf(Unavailable, "node %s: %s", address, dialError.ReplaceAllString(s.Message(), "$1"))
+		return &Error{Unavailable, fmt.Errorf("node %s: %s", address, dialError.ReplaceAllString(s.Message(), "$1"))}
 	case codes.DeadlineExceeded, codes.Canceled:
 		return errTimeout(address)
 	case codes.Unimplemented:
-		return Errorf(Invalid, "node %s %w: %s", address, errUnsupported, s.Message())
+		return &Error{Invalid, fmt.Errorf("node %s %w: %s", address, errUnsupported, s.Message())}
 	}
 	for code, g := range grpcCodes {
 		if g == s.Code() {
 			return &Error{code, errors.New(s.Message())}
 		}
 	}
-	return Errorf(Internal, "node %s: %s", address, s.Message())
+	return &Error{Internal, fmt.Errorf("node %s: %s", address, s.Message())}
 }

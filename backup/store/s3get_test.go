@@ -127,10 +127,9 @@ func TestWholeObjectAnswersOnlyARangeFromItsStart(t *testing.T) {
 func TestDeadlineDuringRetriesNamesTheCause(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 	defer cancel()
-	s := openServed(t, func(w http.ResponseWriter, _ *http.Request, number int64) {
+	s := openServed(t, func(w http.ResponseWriter, r *http.Request, number int64) {
 		if number > 1 {
-			<-ctx.Done()
-			time.Sleep(100 * time.Millisecond)
+			<-r.Context().Done()
 		}
 		s3test.Refuse(w, http.StatusServiceUnavailable, "SlowDown", "")
 	})

@@ -203,3 +203,6 @@ func (e *exactly) Read(p []byte) (int, error) {
 	}
 	return n, e.wrap(err)
 }
+
+// ObjectMissing lets the page service pass that cause on to its clients.
+func (e *Error) ObjectMissing() bool { return errors.Is(e, ErrNotExist) }

@@ -2,16 +2,15 @@ package doctor
 
 import (
 	"slices"
-	"strings"
 
 	pb "everpage/pageapi/pagepb/everpage/v1"
 )
 
-// Feeder returns the name of the node from which another takes its WAL, given the message of that one's state. It is
-// empty if there is none, and an address if the status does not list it.
-func Feeder(nodes []*pb.NodeStatus, message string) string {
-	address, fed := strings.CutPrefix(message, "from node ")
-	if !fed {
+// Feeder returns the name of the node from which another takes its WAL. It is empty if there is none, and an address if the
+// status does not list it.
+func Feeder(nodes []*pb.NodeStatus, fed *pb.NodeStatus) string {
+	address := fed.FeederAddress()
+	if address == "" {
 		return ""
 	}
 	if i := slices.IndexFunc(nodes, func(n *pb.NodeStatus) bool { return n.Address == address }); i >= 0 {

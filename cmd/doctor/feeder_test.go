@@ -10,12 +10,12 @@ func TestAdviceKeepsTheFeedingTree(t *testing.T) {
 	nodes := []*pb.NodeStatus{
 		{Name: "a", Address: "a:1"},
 		{Name: "b", Address: "b:1", Alive: true, FollowMessage: "from node e:1"},
-		{Name: "c", Address: "c:1", Alive: true, FollowMessage: "from node b:1"},
+		{Name: "c", Address: "c:1", Alive: true, Feeder: new("b:1")},
 		{Name: "d", Address: "d:1", Alive: true, FollowMessage: "from node gone:1"},
-		{Name: "e", Address: "e:1", Alive: true},
+		{Name: "e", Address: "e:1", Alive: true, Feeder: new(""), FollowMessage: "from node a:1"},
 	}
 	for i, want := range []string{"", "e", "b", "gone:1", ""} {
-		if got := Feeder(nodes, nodes[i].FollowMessage); got != want {
+		if got := Feeder(nodes, nodes[i]); got != want {
 			t.Errorf("the feeder of %s is %q, want %q", nodes[i].Name, got, want)
 		}
 	}

@@ -3,6 +3,7 @@ package doctor
 import (
 	"strings"
 
+	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal/stream"
 )
 
@@ -31,10 +32,13 @@ func hasLostContact(r *Report) bool {
 	return followed(r) == "primary" && f.GetConsistentLsn() != 0 && f.GetState() != "streaming"
 }
 
-// isReplaced reports whether the server admits the node, and has turned out to be another database cluster. Nodes of all
-// releases say so only in their message.
+// isReplaced reports whether the server admits the node, and has turned out to be another database cluster.
 func isReplaced(r *Report) bool {
-	return hasLostContact(r) && strings.Contains(r.Status.GetFollow().GetMessage(), stream.ErrSystem.Error())
+	f := r.Status.GetFollow()
+	if f.GetReason() == pb.Reason_REASON_UNSPECIFIED {
+		return hasLostContact(r) && strings.Contains(f.GetMessage(), stream.ErrSystem.Error())
+	}
+	return hasLostContact(r) && f.GetReason() == pb.Reason_REASON_OTHER_SYSTEM
 }
 
 func replaced(r *Report) Fault {

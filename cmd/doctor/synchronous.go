@@ -112,7 +112,7 @@ func suggestedQuorum(nodes []*pb.NodeStatus) string {
 		switch {
 		case !n.Alive:
 			down = append(down, name)
-		case Feeder(nodes, n.FollowMessage) != "":
+		case Feeder(nodes, n) != "":
 			fed = append(fed, name)
 		default:
 			direct = append(direct, name)

@@ -180,7 +180,7 @@ func nodeJSON(n *pb.NodeStatus, all []*pb.NodeStatus) nodeView {
 		Name: n.Name, ID: n.Id, Address: n.Address, Zone: n.Zone, State: n.State, Alive: n.Alive, Leader: n.Leader, Voter: n.Voter,
 		Full: n.FullShards, Joining: n.JoiningShards, Writes: n.WriteShare,
 		Follow: n.FollowState, Message: n.FollowMessage, Durable: pg.LSN(n.DurableLsn), Readable: pg.LSN(n.ReadableLsn),
-		Version: n.Version, Uptime: n.UptimeSeconds, Feeder: doctor.Feeder(all, n.FollowMessage),
+		Version: n.Version, Uptime: n.UptimeSeconds, Feeder: doctor.Feeder(all, n),
 		Store: n.StoreBytes, Spool: n.SpoolBytes, Free: n.DiskFreeBytes, Memory: n.RssBytes, Warnings: append([]string{}, n.Warnings...),
 		Condition: conditionOf(n),
 	}

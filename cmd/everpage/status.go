@@ -257,7 +257,7 @@ func statusJSON(st *pb.StatusResponse) statusView {
 func feedersOf(nodes []*pb.NodeStatus) map[string]string {
 	feeders := map[string]string{}
 	for _, n := range nodes {
-		if feeder := doctor.Feeder(nodes, n.FollowMessage); feeder != "" {
+		if feeder := doctor.Feeder(nodes, n); feeder != "" {
 			feeders[n.Name] = feeder
 		}
 	}
@@ -341,7 +341,7 @@ func printStatus(w io.Writer, st *pb.StatusResponse, source string) error {
 	if f.Major != 0 {
 		add("server", fmt.Sprintf("PostgreSQL %d, system identifier %d, timeline %d", f.Major, f.SystemIdentifier, f.Timeline))
 	}
-	if doctor.Feeder(st.Nodes, f.Message) == "" {
+	if f.FeederAddress() == "" {
 		add("slot", f.Slot)
 	}
 	lsn := func(name string, at uint64) {

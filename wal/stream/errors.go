@@ -37,6 +37,16 @@ type noConnectError struct{}
 func (noConnectError) Error() string { return "role lacks CONNECT" }
 func (noConnectError) Unwrap() error { return ErrNoPrivilege }
 
+// LoginRefusals are the causes that may be due to a missing role or a missing line in pg_hba.conf. A server that asks for
+// passwords does not tell a missing role from a wrong password.
+var LoginRefusals = []error{ErrRole, ErrPassword, ErrNoHBA, ErrNoPrivilege}
+
+// LoginRefused reports whether the server has refused a connection for one of the LoginRefusals.
+func LoginRefused(err error) bool {
+	e, ok := errors.AsType[*ConnectError](err)
+	return ok && slices.Contains(LoginRefusals, e.Kind)
+}
+
 // ErrLost indicates that an established connection was lost.
 var ErrLost = errors.New("connection lost")
 

@@ -162,7 +162,7 @@ func TestManyMovesLeaveNothing(t *testing.T) {
 	want(t, s.primary.URI("postgres"), countLog, fmt.Sprint(*manyMoves))
 
 	output(t, s.node, suggested(t, doctor, "retention end-lease")...)
-	time.Sleep(65 * time.Second) // an idle mount repeats its report each minute
+	noError(t, retry.Sleep(t.Context(), 65*time.Second)) // an idle mount repeats its report each minute
 	reconfigure(t, s.primary, "max_slot_wal_keep_size", "20MB")
 	s.node.Must(t, "verify")
 	shows(t, s.node, 0, "doctor --clones "+s.home.Dir, "^ok +mounts", "^ok +slots")

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 
 	"everpage/backup"
 	"everpage/backup/store"
@@ -43,8 +42,7 @@ func (b *Backup) readContents(ctx context.Context) (*backup.Contents, error) {
 
 // judgeDamage returns errRepeat if a failed task can succeed around damage. Otherwise it names the last intact target.
 func (b *Backup) judgeDamage(ctx context.Context, failure error) error {
-	// The page service passes on only the text of the store's errors.
-	metMissing := strings.Contains(failure.Error(), store.ErrNotExist.Error())
+	metMissing := pageapi.ReasonOf(failure) == pageapi.ObjectMissing
 	_, explained := errors.AsType[LossError](failure)
 	if explained || (!metMissing && len(b.recovered.Damage.Suspects()) == 0) {
 		return failure

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"strings"
 	"time"
 
 	"everpage/backup"
@@ -36,7 +35,7 @@ func (b *Backup) lacksTarget(failure error) bool {
 	case pageapi.OutOfWindow:
 		return true
 	case pageapi.Unavailable: // WAL has expired between two updates of a copy
-		return b.search != nil && strings.Contains(failure.Error(), "the archive continues after a gap")
+		return b.search != nil && pageapi.ReasonOf(failure) == pageapi.ArchiveGap
 	case pageapi.NotFound:
 		_, ambiguous := errors.AsType[pageapi.AmbiguousTargetError](failure)
 		return b.search != nil || (b.asked.Name != "" && !ambiguous)

@@ -11,6 +11,7 @@ import (
 	"slices"
 	"strings"
 
+	"everpage/pageapi"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal/stream"
 )
@@ -57,11 +58,12 @@ func Remaining(checks []*pb.Preflight) []*pb.Preflight {
 	})
 }
 
-// LoginRefused reports whether a node's error may be due to a missing role or a missing line in pg_hba.conf. A server
-// that asks for passwords does not tell a missing role from a wrong password.
+// LoginRefused reports whether a node's error may be due to a missing role or a missing line in pg_hba.conf.
 func LoginRefused(err error) bool {
-	kinds := []error{stream.ErrRole, stream.ErrPassword, stream.ErrNoHBA, stream.ErrNoPrivilege}
-	return slices.ContainsFunc(kinds, func(kind error) bool { return strings.Contains(err.Error(), ": "+kind.Error()+": ") })
+	if reason := pageapi.ReasonOf(err); reason != pageapi.UnspecifiedReason {
+		return reason == pageapi.LoginRefused
+	}
+	return slices.ContainsFunc(stream.LoginRefusals, func(kind error) bool { return strings.Contains(err.Error(), ": "+kind.Error()+": ") })
 }
 
 // ParseNetwork returns an address or a network as pg_hba.conf has it.

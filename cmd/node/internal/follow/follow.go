@@ -271,7 +271,7 @@ func (f *Follower) followWithRetries(ctx context.Context) {
 			return
 		}
 		next := t.after(err, time.Since(began))
-		f.status.set(next.state, next.message)
+		f.status.setFailed(next.state, next.message, err)
 		switch {
 		case next.wait == never:
 			f.log.Error("base backup retries are suspended until everpage attach is run again with the same CONNINFO")

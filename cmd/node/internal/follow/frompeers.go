@@ -101,7 +101,7 @@ func (f *feed) tryFeeders(ctx context.Context, watch *feederWatch, caughtUp func
 // pollPeers takes the WAL that each peer has now, and then pauses. It waits for no new WAL, so any peer will do.
 func (f *feed) pollPeers(ctx context.Context, caughtUp func()) {
 	for _, address := range peer.Others(f.cluster) {
-		f.status.set(StateStreaming, survey.FedFrom+address)
+		f.status.setFed(address)
 		err := f.copyFrom(ctx, address, nil)
 		switch {
 		case ctx.Err() != nil, f.spool.Err() != nil:
@@ -118,7 +118,7 @@ func (f *feed) pollPeers(ctx context.Context, caughtUp func()) {
 // followFeeder takes a feeder's WAL until that fails or the watch objects. It always returns an error.
 func (f *feed) followFeeder(ctx context.Context, id string, watch *feederWatch, caughtUp func()) error {
 	address := f.cluster.PageAddress(id)
-	f.status.set(StateStreaming, survey.FedFrom+address)
+	f.status.setFed(address)
 	watch.begin(id)
 	var batch atomic.Int64
 	batch.Store(int64(f.batchIn(feedingTree(f.host))))

@@ -195,7 +195,7 @@ func (f *feed) receive(ctx context.Context) error {
 			err = withAttachHint(f.cluster.State(), err)
 		}
 		if err != nil && ctx.Err() == nil { // a new lineage cancels ctx, also while it is being proposed
-			f.status.set(StateStopped, err.Error())
+			f.status.setFailed(StateStopped, err.Error(), err)
 			f.log.Error("could not stream from the primary", "error", err, "retry_in", wait)
 		}
 		if retry.Sleep(ctx, wait) != nil {

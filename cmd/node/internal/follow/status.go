@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"log/slog"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
@@ -38,7 +37,7 @@ type reporter struct {
 	log *slog.Logger
 
 	mu   sync.Mutex
-	last Status // only State, Message, Warnings, ImportDone and ImportTotal are set
+	last Status // only the state with its details, Warnings, ImportDone and ImportTotal are set
 }
 
 func (r *reporter) update(change func(*Status)) {
@@ -53,8 +52,18 @@ func (r *reporter) get() Status {
 	return r.last
 }
 
-func (r *reporter) set(state, message string) {
-	r.update(func(s *Status) { s.State, s.Message = state, message })
+func (r *reporter) set(state, message string) { r.setFailed(state, message, nil) }
+
+// setFailed is like set for a state that an error has caused.
+func (r *reporter) setFailed(state, message string, cause error) {
+	r.update(func(s *Status) { s.State, s.Message, s.Cause, s.Feeder = state, message, cause, "" })
+}
+
+// setFed reports that the node takes its WAL from the one at an address.
+func (r *reporter) setFed(address string) {
+	r.update(func(s *Status) {
+		s.State, s.Message, s.Cause, s.Feeder = StateStreaming, survey.FedFrom+address, nil, address
+	})
 }
 
 func (r *reporter) streaming() bool { return r.get().State == StateStreaming }
@@ -76,7 +85,9 @@ func (f *Follower) Warn(text string) { f.status.warn(text) }
 type Status struct {
 	State   string // one of the constants above; Message gives the reason
 	Message string
+	Cause   error  // of waiting or having stopped, if it is known
 	Remedy  string // if the reason is a server that is not followed
+	Feeder  string // address of the node from which this one takes its WAL
 
 	Primary          string // address and user, without secrets
 	Kind             pg.ServerKind
@@ -125,7 +136,7 @@ func (f *Follower) Status() Status {
 	}
 	if w := f.feeding.Load(); w != nil {
 		s.Received, s.Durable = w.spool.Written(), w.spool.Durable()
-		if !strings.HasPrefix(s.Message, survey.FedFrom) { // otherwise the report dates from when the node had a slot
+		if s.Feeder == "" { // otherwise the report dates from when the node had a slot
 			s.PrimaryEnd = w.receiver.Status().ServerEnd
 		}
 		if s.State == StateStopped {
@@ -166,7 +177,7 @@ func (f *Follower) Behind(branch uint32, lsn pg.LSN) string {
 		return fmt.Sprintf("WAL has been ingested only up to %s, and the base backup is not yet consistent (%s)", readable, s.State)
 	case received >= lsn:
 		return fmt.Sprintf("the WAL was received, but has been ingested only up to %s", readable)
-	case s.State == StateStreaming && s.Message != "": // a fed node does not know how far the primary is
+	case s.Feeder != "": // a fed node does not know how far the primary is
 		return fmt.Sprintf("WAL has been received only up to %s, %s", received, s.Message)
 	case s.State == StateStreaming && primary < lsn:
 		return fmt.Sprintf("the primary itself has written WAL only up to %s", primary)
@@ -189,7 +200,7 @@ func (f *Follower) receiverState(st target, s stream.Status) {
 	case stream.Waiting:
 		text := s.Err.Error() + passwordHint(f.opt.Recovered, s.Err)
 		f.log.Warn("the primary is not streaming", "error", text, "failures", s.Failures)
-		f.status.set(stateWaiting, text)
+		f.status.setFailed(stateWaiting, text, s.Err)
 	}
 }
 

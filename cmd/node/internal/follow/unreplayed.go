@@ -127,6 +127,9 @@ const (
 	fetchSlice  = time.Second     // after which fetchArchived begins no further segment
 )
 
+// ErrArchiveGap means that the archive has later WAL, but not the next.
+var ErrArchiveGap = errors.New("the archive continues after a gap, where its owner may have deleted old WAL")
+
 // ErrArchiveUnchecked means that the archive could not be listed.
 var ErrArchiveUnchecked = errors.New("the object store could not be checked for more WAL")
 
@@ -204,7 +207,7 @@ func (f *Follower) checkArchiveEnds(ctx context.Context, st target, end pg.LSN) 
 		}
 	}
 	if inv.Last(st.Timeline) > end && inv.End(st.History, end) == end && last(st.Timeline) > end {
-		return errors.New("the archive continues after a gap, where its owner may have deleted old WAL")
+		return ErrArchiveGap
 	}
 	return nil
 }

@@ -128,7 +128,20 @@ func adminError(err error) error {
 	case errors.Is(err, follow.ErrState), errors.As(err, new(host.HangError)), errors.As(err, &refused):
 		code = codes.FailedPrecondition
 	}
-	return status.Error(code, err.Error())
+	return pageapi.StatusWithReason(status.New(code, err.Error()), reasonOf(err)).Err()
+}
+
+// reasonOf classifies an error of following a primary.
+func reasonOf(err error) pageapi.Reason {
+	switch {
+	case errors.Is(err, stream.ErrSystem):
+		return pageapi.OtherSystem
+	case stream.LoginRefused(err):
+		return pageapi.LoginRefused
+	case errors.Is(err, follow.ErrArchiveGap):
+		return pageapi.ArchiveGap
+	}
+	return pageapi.OtherReason
 }
 
 func (a *admin) Status(ctx context.Context, _ *pb.StatusRequest) (*pb.StatusResponse, error) {

@@ -165,7 +165,7 @@ func (n *Services) checkArchive(r follow.Replay) error {
 		remedy = "retry when it responds"
 	}
 	return pageapi.Errorf(pageapi.Unavailable, "the latest state is unknown, because %w; %s, or choose LSN %s as the target",
-		r.ArchiveErr, remedy, r.Replayed)
+		pageapi.WithReason(reasonOf(r.ArchiveErr), r.ArchiveErr), remedy, r.Replayed)
 }
 
 // checkReplayed fails while this node has WAL on its disk that it must replay for a lineage. For a branch, that is the

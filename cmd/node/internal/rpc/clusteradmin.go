@@ -60,6 +60,7 @@ func (n *Services) clusterStatus(ctx context.Context) *pb.StatusResponse {
 			ns.Version, ns.UptimeSeconds = p.Version, p.UptimeSeconds
 			ns.StoreBytes, ns.SpoolBytes, ns.DiskFreeBytes, ns.RssBytes = p.StoreBytes, p.SpoolBytes, p.DiskFreeBytes, p.RssBytes
 			ns.FollowState, ns.FollowMessage, ns.Warnings = p.FollowState, p.FollowMessage, p.Warnings
+			ns.Feeder = p.Feeder
 			ns.Collecting, ns.Budget, ns.LocalHistory, ns.Health = p.Collecting, p.Budget, p.LocalHistory, p.Health
 			ns.PageReads, ns.UnusualTransactions = p.PageReads, p.UnusualTransactions
 			for _, b := range p.Branches {
@@ -172,7 +173,7 @@ func (a *admin) MoveShard(ctx context.Context, r *pb.MoveShardRequest) (*pb.Move
 		}
 	}
 	_, err = a.n.cluster.Propose(ctx, &command.AddReplica{Of: command.Of{Shard: placement.Shard(r.Shard)}, Node: to, Epoch: s.Map[r.Shard].Epoch, Replaces: from})
-	if errors.As(err, new(*cluster.RejectedError)) && strings.Contains(err.Error(), placement.ErrPast.Error()) {
+	if errors.As(err, new(*cluster.RejectedError)) && a.n.cluster.State().Map[r.Shard].Epoch != s.Map[r.Shard].Epoch {
 		return a.MoveShard(ctx, r) // the shard's placement has changed meanwhile
 	}
 	return &pb.MoveShardResponse{}, adminError(err)

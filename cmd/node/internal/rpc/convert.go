@@ -13,7 +13,9 @@ func followToWire(s follow.Status) *pb.FollowStatus {
 	return &pb.FollowStatus{
 		State:             s.State,
 		Message:           s.Message,
+		Reason:            reasonOf(s.Cause),
 		Remedy:            s.Remedy,
+		Feeder:            &s.Feeder,
 		Primary:           s.Primary,
 		Major:             uint32(s.Major),
 		SystemIdentifier:  s.SystemIdentifier,

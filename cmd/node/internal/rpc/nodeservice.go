@@ -60,7 +60,7 @@ func (n *Services) progress() *pb.NodeProgress {
 	p := &pb.NodeProgress{
 		Id: n.cluster.ID(), Version: n.opt.Version, UptimeSeconds: uint64(time.Since(n.opt.Started).Seconds()),
 		StoreBytes: st.DiskBytes, SpoolBytes: uint64(disk.Length(n.opt.Spool)), RssBytes: rss(),
-		FollowState: follow.State, FollowMessage: follow.Message, Warnings: slices.Concat(follow.Warnings, n.cluster.Warnings()),
+		FollowState: follow.State, FollowMessage: follow.Message, Feeder: &follow.Feeder, Warnings: slices.Concat(follow.Warnings, n.cluster.Warnings()),
 		Collecting: collectingToWire(n.retention.Status()), RedoVersion: redo.Version,
 	}
 	if free, err := disk.Free(n.opt.Data); err == nil {

@@ -43,7 +43,7 @@ func (n *Services) checkUnattended(s *cluster.State, responds func(command.Membe
 		return errors.New(`the base backup is not in the object store yet; "everpage backup now" uploads it`)
 	case s.Primary.Order.Force:
 		return nil
-	case phase == pb.PrimaryView_PHASE_HANDED_OVER && streamsDirectly(n.follow.Status().State, n.follow.Status().Message):
+	case phase == pb.PrimaryView_PHASE_HANDED_OVER && streamsDirectly(n.followProgress()):
 		return errNoShutdown // an idle server that was restarted has written nothing since
 	case phase == pb.PrimaryView_PHASE_HANDED_OVER:
 		return n.checkShutDown(s, n.pages.Readable(s.Main))

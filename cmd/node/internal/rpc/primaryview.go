@@ -18,7 +18,6 @@ import (
 	"everpage/cluster/fsm"
 	"everpage/cmd/node/internal/follow"
 	"everpage/cmd/node/internal/succession"
-	"everpage/cmd/node/internal/survey"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal/pg"
 )
@@ -188,7 +187,6 @@ func (n *Services) checkShutDown(s *cluster.State, end pg.LSN) error {
 // whyUnreachable is empty if enough nodes stream from the primary for its commits, or could not be expected to.
 func (n *Services) whyUnreachable(ctx context.Context) string {
 	s := n.cluster.State()
-	own := n.follow.Status()
 	if isRecovered(s) { // they may lack the password of any server
 		return ""
 	}
@@ -200,10 +198,10 @@ func (n *Services) whyUnreachable(ctx context.Context) string {
 		return ""
 	}
 	reports := n.peers.Progress(ctx, n.cluster)
-	reports[n.cluster.ID()] = &pb.NodeProgress{FollowState: own.State, FollowMessage: own.Message}
+	reports[n.cluster.ID()] = n.followProgress()
 	var failures []string
 	for _, m := range quorum {
-		if r := reports[m.ID]; !streamsDirectly(r.GetFollowState(), r.GetFollowMessage()) {
+		if !streamsDirectly(reports[m.ID]) {
 			failures = append(failures, m.Name)
 		}
 	}
@@ -213,8 +211,14 @@ func (n *Services) whyUnreachable(ctx context.Context) string {
 	return fmt.Sprintf("commits wait for %d of %d nodes, but these do not stream: %s", quorum.Majority(), len(quorum), strings.Join(failures, ", "))
 }
 
-func streamsDirectly(state, message string) bool {
-	return state == follow.StateStreaming && !strings.HasPrefix(message, survey.FedFrom)
+// followProgress is the part of this node's progress that streamsDirectly needs.
+func (n *Services) followProgress() *pb.NodeProgress {
+	own := n.follow.Status()
+	return &pb.NodeProgress{FollowState: own.State, Feeder: &own.Feeder}
+}
+
+func streamsDirectly(p *pb.NodeProgress) bool {
+	return p.GetFollowState() == follow.StateStreaming && p.FeederAddress() == ""
 }
 
 func orderToWire(o command.Order) *pb.FailoverOrder {

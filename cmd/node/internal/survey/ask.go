@@ -2,7 +2,6 @@ package survey
 
 import (
 	"context"
-	"strings"
 
 	"everpage/cluster"
 	"everpage/cmd/node/internal/peer"
@@ -15,8 +14,8 @@ import (
 // Connecting is the state that a node reports from the moment it has a primary until it streams or fails.
 const Connecting = "connecting"
 
-// FedFrom begins the message of a node that takes its WAL from another. The address of that one follows.
-const FedFrom = "from node "
+// FedFrom begins the message of a node that takes its WAL from another.
+const FedFrom = pb.FedFrom
 
 // Reports holds the progress of the nodes that have answered, by ID. Each covers all lineages.
 type Reports map[string]*pb.NodeProgress
@@ -69,7 +68,7 @@ func (h Holder) with(report *pb.NodeProgress, lineage uint32) Holder {
 		return h
 	}
 	h.State = Absent
-	h.Fed = strings.HasPrefix(report.FollowMessage, FedFrom)
+	h.Fed = report.FeederAddress() != ""
 	h.MayRestore = report.MayRestoreWal
 	for _, b := range report.Branches {
 		if b.Branch != lineage {

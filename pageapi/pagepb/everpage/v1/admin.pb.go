@@ -2860,6 +2860,7 @@ type NodeStatus struct {
 	WriteShare          float64                `protobuf:"fixed64,26,opt,name=write_share,json=writeShare,proto3" json:"write_share,omitempty"`                           // fraction of the recent page changes that concern its shards
 	PageReads           *PageReads             `protobuf:"bytes,27,opt,name=page_reads,json=pageReads,proto3" json:"page_reads,omitempty"`                                // absent before release 0.7
 	UnusualTransactions uint64                 `protobuf:"varint,28,opt,name=unusual_transactions,json=unusualTransactions,proto3" json:"unusual_transactions,omitempty"` // the sum of everpage_unusual_destructive_transactions_total
+	Feeder              *string                `protobuf:"bytes,29,opt,name=feeder,proto3,oneof" json:"feeder,omitempty"`                                                 // address of the node from which it takes its WAL, or empty; absent before release 0.8
 	unknownFields       protoimpl.UnknownFields
 	sizeCache           protoimpl.SizeCache
 }
@@ -3090,6 +3091,13 @@ func (x *NodeStatus) GetUnusualTransactions() uint64 {
 	return 0
 }
 
+func (x *NodeStatus) GetFeeder() string {
+	if x != nil && x.Feeder != nil {
+		return *x.Feeder
+	}
+	return ""
+}
+
 type FollowStatus struct {
 	state             protoimpl.MessageState `protogen:"open.v1"`
 	State             string                 `protobuf:"bytes,1,opt,name=state,proto3" json:"state,omitempty"` // detached, importing, catching up, streaming, waiting (for what), stopped (why)
@@ -3117,6 +3125,8 @@ type FollowStatus struct {
 	Remedy            string                 `protobuf:"bytes,23,opt,name=remedy,proto3" json:"remedy,omitempty"`                                     // for a server that is not followed, or for take_over
 	TakeOver          *PendingTakeOver       `protobuf:"bytes,24,opt,name=take_over,json=takeOver,proto3" json:"take_over,omitempty"`
 	LeftBehind        []*LeftBehind          `protobuf:"bytes,25,rep,name=left_behind,json=leftBehind,proto3" json:"left_behind,omitempty"` // of the last seven days
+	Feeder            *string                `protobuf:"bytes,26,opt,name=feeder,proto3,oneof" json:"feeder,omitempty"`                     // as in NodeStatus
+	Reason            Reason                 `protobuf:"varint,27,opt,name=reason,proto3,enum=everpage.v1.Reason" json:"reason,omitempty"`  // for waiting or having stopped
 	unknownFields     protoimpl.UnknownFields
 	sizeCache         protoimpl.SizeCache
 }
@@ -3324,6 +3334,20 @@ func (x *FollowStatus) GetLeftBehind() []*LeftBehind {
 		return x.LeftBehind
 	}
 	return nil
+}
+
+func (x *FollowStatus) GetFeeder() string {
+	if x != nil && x.Feeder != nil {
+		return *x.Feeder
+	}
+	return ""
+}
+
+func (x *FollowStatus) GetReason() Reason {
+	if x != nil {
+		return x.Reason
+	}
+	return Reason_REASON_UNSPECIFIED
 }
 
 type StandbyStatus struct {
@@ -7539,7 +7563,7 @@ const file_everpage_v1_admin_proto_rawDesc = "" +
 	"\x11shutdown_files_of\x18\x03 \x01(\tR\x0fshutdownFilesOf\"A\n" +
 	"\x14GetFreeSpaceResponse\x12\x12\n" +
 	"\x04maps\x18\x01 \x01(\fR\x04maps\x12\x15\n" +
-	"\x06age_us\x18\x02 \x01(\x03R\x05ageUs\"\xd8\a\n" +
+	"\x06age_us\x18\x02 \x01(\x03R\x05ageUs\"\x80\b\n" +
 	"\n" +
 	"NodeStatus\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
@@ -7578,7 +7602,9 @@ const file_everpage_v1_admin_proto_rawDesc = "" +
 	"writeShare\x125\n" +
 	"\n" +
 	"page_reads\x18\x1b \x01(\v2\x16.everpage.v1.PageReadsR\tpageReads\x121\n" +
-	"\x14unusual_transactions\x18\x1c \x01(\x04R\x13unusualTransactions\"\xf5\x06\n" +
+	"\x14unusual_transactions\x18\x1c \x01(\x04R\x13unusualTransactions\x12\x1b\n" +
+	"\x06feeder\x18\x1d \x01(\tH\x00R\x06feeder\x88\x01\x01B\t\n" +
+	"\a_feeder\"\xca\a\n" +
 	"\fFollowStatus\x12\x14\n" +
 	"\x05state\x18\x01 \x01(\tR\x05state\x12\x18\n" +
 	"\amessage\x18\x02 \x01(\tR\amessage\x12\x18\n" +
@@ -7609,7 +7635,10 @@ const file_everpage_v1_admin_proto_rawDesc = "" +
 	"\x06remedy\x18\x17 \x01(\tR\x06remedy\x129\n" +
 	"\ttake_over\x18\x18 \x01(\v2\x1c.everpage.v1.PendingTakeOverR\btakeOver\x128\n" +
 	"\vleft_behind\x18\x19 \x03(\v2\x17.everpage.v1.LeftBehindR\n" +
-	"leftBehind\"\xbe\x01\n" +
+	"leftBehind\x12\x1b\n" +
+	"\x06feeder\x18\x1a \x01(\tH\x00R\x06feeder\x88\x01\x01\x12+\n" +
+	"\x06reason\x18\x1b \x01(\x0e2\x13.everpage.v1.ReasonR\x06reasonB\t\n" +
+	"\a_feeder\"\xbe\x01\n" +
 	"\rStandbyStatus\x12\x1d\n" +
 	"\n" +
 	"wal_source\x18\x01 \x01(\tR\twalSource\x12!\n" +
@@ -8099,26 +8128,27 @@ var file_everpage_v1_admin_proto_goTypes = []any{
 	(*NodeHealth)(nil),                      // 107: everpage.v1.NodeHealth
 	(*LocalHistory)(nil),                    // 108: everpage.v1.LocalHistory
 	(*PageReads)(nil),                       // 109: everpage.v1.PageReads
-	(*RelFork)(nil),                         // 110: everpage.v1.RelFork
-	(*WatchPrimaryRequest)(nil),             // 111: everpage.v1.WatchPrimaryRequest
-	(*HoldLockRequest)(nil),                 // 112: everpage.v1.HoldLockRequest
-	(*ReleaseLockRequest)(nil),              // 113: everpage.v1.ReleaseLockRequest
-	(*AttachHolderRequest)(nil),             // 114: everpage.v1.AttachHolderRequest
-	(*HandOverRequest)(nil),                 // 115: everpage.v1.HandOverRequest
-	(*OrderFailoverRequest)(nil),            // 116: everpage.v1.OrderFailoverRequest
-	(*MakePrimaryTokenRequest)(nil),         // 117: everpage.v1.MakePrimaryTokenRequest
-	(*RedeemPrimaryTokenRequest)(nil),       // 118: everpage.v1.RedeemPrimaryTokenRequest
-	(*AddSourceRequest)(nil),                // 119: everpage.v1.AddSourceRequest
-	(*ListSourcesRequest)(nil),              // 120: everpage.v1.ListSourcesRequest
-	(*RemoveSourceRequest)(nil),             // 121: everpage.v1.RemoveSourceRequest
-	(*PrimaryView)(nil),                     // 122: everpage.v1.PrimaryView
-	(*HoldLockResponse)(nil),                // 123: everpage.v1.HoldLockResponse
-	(*ReleaseLockResponse)(nil),             // 124: everpage.v1.ReleaseLockResponse
-	(*AttachHolderResponse)(nil),            // 125: everpage.v1.AttachHolderResponse
-	(*HandOverResponse)(nil),                // 126: everpage.v1.HandOverResponse
-	(*OrderFailoverResponse)(nil),           // 127: everpage.v1.OrderFailoverResponse
-	(*ListSourcesResponse)(nil),             // 128: everpage.v1.ListSourcesResponse
-	(*RemoveSourceResponse)(nil),            // 129: everpage.v1.RemoveSourceResponse
+	(Reason)(0),                             // 110: everpage.v1.Reason
+	(*RelFork)(nil),                         // 111: everpage.v1.RelFork
+	(*WatchPrimaryRequest)(nil),             // 112: everpage.v1.WatchPrimaryRequest
+	(*HoldLockRequest)(nil),                 // 113: everpage.v1.HoldLockRequest
+	(*ReleaseLockRequest)(nil),              // 114: everpage.v1.ReleaseLockRequest
+	(*AttachHolderRequest)(nil),             // 115: everpage.v1.AttachHolderRequest
+	(*HandOverRequest)(nil),                 // 116: everpage.v1.HandOverRequest
+	(*OrderFailoverRequest)(nil),            // 117: everpage.v1.OrderFailoverRequest
+	(*MakePrimaryTokenRequest)(nil),         // 118: everpage.v1.MakePrimaryTokenRequest
+	(*RedeemPrimaryTokenRequest)(nil),       // 119: everpage.v1.RedeemPrimaryTokenRequest
+	(*AddSourceRequest)(nil),                // 120: everpage.v1.AddSourceRequest
+	(*ListSourcesRequest)(nil),              // 121: everpage.v1.ListSourcesRequest
+	(*RemoveSourceRequest)(nil),             // 122: everpage.v1.RemoveSourceRequest
+	(*PrimaryView)(nil),                     // 123: everpage.v1.PrimaryView
+	(*HoldLockResponse)(nil),                // 124: everpage.v1.HoldLockResponse
+	(*ReleaseLockResponse)(nil),             // 125: everpage.v1.ReleaseLockResponse
+	(*AttachHolderResponse)(nil),            // 126: everpage.v1.AttachHolderResponse
+	(*HandOverResponse)(nil),                // 127: everpage.v1.HandOverResponse
+	(*OrderFailoverResponse)(nil),           // 128: everpage.v1.OrderFailoverResponse
+	(*ListSourcesResponse)(nil),             // 129: everpage.v1.ListSourcesResponse
+	(*RemoveSourceResponse)(nil),            // 130: everpage.v1.RemoveSourceResponse
 }
 var file_everpage_v1_admin_proto_depIdxs = []int32{
 	2,   // 0: everpage.v1.ActivityResponse.kinds:type_name -> everpage.v1.KindActivity
@@ -8147,138 +8177,139 @@ var file_everpage_v1_admin_proto_depIdxs = []int32{
 	41,  // 23: everpage.v1.FollowStatus.standby:type_name -> everpage.v1.StandbyStatus
 	14,  // 24: everpage.v1.FollowStatus.take_over:type_name -> everpage.v1.PendingTakeOver
 	15,  // 25: everpage.v1.FollowStatus.left_behind:type_name -> everpage.v1.LeftBehind
-	44,  // 26: everpage.v1.RepairResponse.relations:type_name -> everpage.v1.DamagedRelation
-	50,  // 27: everpage.v1.InfoResponse.branches:type_name -> everpage.v1.BranchInfo
-	47,  // 28: everpage.v1.InfoResponse.proof:type_name -> everpage.v1.Proof
-	47,  // 29: everpage.v1.ReportProofRequest.proof:type_name -> everpage.v1.Proof
-	52,  // 30: everpage.v1.BranchInfo.lost:type_name -> everpage.v1.LostCommit
-	44,  // 31: everpage.v1.BranchInfo.damaged:type_name -> everpage.v1.DamagedRelation
-	51,  // 32: everpage.v1.BranchInfo.restore_points:type_name -> everpage.v1.RestorePoint
-	101, // 33: everpage.v1.ReserveTimelineResponse.histories:type_name -> everpage.v1.ReserveTimelineResponse.HistoriesEntry
-	102, // 34: everpage.v1.ReserveTimelineResponse.planned:type_name -> everpage.v1.ReserveTimelineResponse.PlannedEntry
-	65,  // 35: everpage.v1.ListShardsResponse.shards:type_name -> everpage.v1.ShardInfo
-	66,  // 36: everpage.v1.ShardInfo.replicas:type_name -> everpage.v1.ShardReplica
-	110, // 37: everpage.v1.ListChunksRequest.rel:type_name -> everpage.v1.RelFork
-	72,  // 38: everpage.v1.ListChunksRequest.after:type_name -> everpage.v1.ChunkName
-	110, // 39: everpage.v1.ChunkName.rel:type_name -> everpage.v1.RelFork
-	74,  // 40: everpage.v1.ListChunksResponse.chunks:type_name -> everpage.v1.ChunkInfo
-	72,  // 41: everpage.v1.ChunkInfo.chunk:type_name -> everpage.v1.ChunkName
-	66,  // 42: everpage.v1.ChunkInfo.replicas:type_name -> everpage.v1.ShardReplica
-	72,  // 43: everpage.v1.MoveChunkRequest.chunk:type_name -> everpage.v1.ChunkName
-	83,  // 44: everpage.v1.ListCertificatesResponse.certificates:type_name -> everpage.v1.Certificate
-	91,  // 45: everpage.v1.ListNotableResponse.transactions:type_name -> everpage.v1.NotableTransaction
-	90,  // 46: everpage.v1.ListNotableResponse.gaps:type_name -> everpage.v1.LSNRange
-	92,  // 47: everpage.v1.NotableTransaction.files:type_name -> everpage.v1.NotableFile
-	93,  // 48: everpage.v1.NotableTransaction.messages:type_name -> everpage.v1.LogicalMessage
-	90,  // 49: everpage.v1.ListWritesResponse.gaps:type_name -> everpage.v1.LSNRange
-	96,  // 50: everpage.v1.ListWritesResponse.commits:type_name -> everpage.v1.CommitWrites
-	97,  // 51: everpage.v1.ListWritesResponse.buckets:type_name -> everpage.v1.WriteBucket
-	93,  // 52: everpage.v1.ListWritesResponse.messages:type_name -> everpage.v1.LogicalMessage
-	5,   // 53: everpage.v1.AdminService.Attach:input_type -> everpage.v1.AttachRequest
-	16,  // 54: everpage.v1.AdminService.Detach:input_type -> everpage.v1.DetachRequest
-	8,   // 55: everpage.v1.AdminService.AcceptServer:input_type -> everpage.v1.AcceptServerRequest
-	9,   // 56: everpage.v1.AdminService.TakeOver:input_type -> everpage.v1.TakeOverRequest
-	9,   // 57: everpage.v1.AdminService.CheckTakeOver:input_type -> everpage.v1.TakeOverRequest
-	11,  // 58: everpage.v1.AdminService.ConfirmTakeOver:input_type -> everpage.v1.ConfirmTakeOverRequest
-	12,  // 59: everpage.v1.AdminService.GiveBack:input_type -> everpage.v1.GiveBackRequest
-	111, // 60: everpage.v1.AdminService.WatchPrimary:input_type -> everpage.v1.WatchPrimaryRequest
-	112, // 61: everpage.v1.AdminService.HoldLock:input_type -> everpage.v1.HoldLockRequest
-	113, // 62: everpage.v1.AdminService.ReleaseLock:input_type -> everpage.v1.ReleaseLockRequest
-	114, // 63: everpage.v1.AdminService.AttachHolder:input_type -> everpage.v1.AttachHolderRequest
-	115, // 64: everpage.v1.AdminService.HandOver:input_type -> everpage.v1.HandOverRequest
-	116, // 65: everpage.v1.AdminService.OrderFailover:input_type -> everpage.v1.OrderFailoverRequest
-	117, // 66: everpage.v1.AdminService.MakePrimaryToken:input_type -> everpage.v1.MakePrimaryTokenRequest
-	118, // 67: everpage.v1.AdminService.RedeemPrimaryToken:input_type -> everpage.v1.RedeemPrimaryTokenRequest
-	17,  // 68: everpage.v1.AdminService.DropHistory:input_type -> everpage.v1.DropHistoryRequest
-	22,  // 69: everpage.v1.AdminService.Status:input_type -> everpage.v1.StatusRequest
-	45,  // 70: everpage.v1.AdminService.Info:input_type -> everpage.v1.InfoRequest
-	55,  // 71: everpage.v1.AdminService.ReserveTimeline:input_type -> everpage.v1.ReserveTimelineRequest
-	28,  // 72: everpage.v1.AdminService.ReportMount:input_type -> everpage.v1.ReportMountRequest
-	32,  // 73: everpage.v1.AdminService.ReleaseMount:input_type -> everpage.v1.ReleaseMountRequest
-	33,  // 74: everpage.v1.AdminService.CheckMount:input_type -> everpage.v1.CheckMountRequest
-	30,  // 75: everpage.v1.AdminService.WatchMount:input_type -> everpage.v1.WatchMountRequest
-	35,  // 76: everpage.v1.AdminService.PutFreeSpace:input_type -> everpage.v1.PutFreeSpaceRequest
-	37,  // 77: everpage.v1.AdminService.GetFreeSpace:input_type -> everpage.v1.GetFreeSpaceRequest
-	57,  // 78: everpage.v1.AdminService.ReadTail:input_type -> everpage.v1.ReadTailRequest
-	59,  // 79: everpage.v1.AdminService.ReadWALFile:input_type -> everpage.v1.ReadWALFileRequest
-	53,  // 80: everpage.v1.AdminService.Check:input_type -> everpage.v1.CheckRequest
-	42,  // 81: everpage.v1.AdminService.Repair:input_type -> everpage.v1.RepairRequest
-	61,  // 82: everpage.v1.AdminService.SetNode:input_type -> everpage.v1.SetNodeRequest
-	63,  // 83: everpage.v1.AdminService.ListShards:input_type -> everpage.v1.ListShardsRequest
-	67,  // 84: everpage.v1.AdminService.MoveShard:input_type -> everpage.v1.MoveShardRequest
-	69,  // 85: everpage.v1.AdminService.SetCluster:input_type -> everpage.v1.SetClusterRequest
-	20,  // 86: everpage.v1.AdminService.ForgetServer:input_type -> everpage.v1.ForgetServerRequest
-	71,  // 87: everpage.v1.AdminService.ListChunks:input_type -> everpage.v1.ListChunksRequest
-	75,  // 88: everpage.v1.AdminService.MoveChunk:input_type -> everpage.v1.MoveChunkRequest
-	77,  // 89: everpage.v1.AdminService.MakeToken:input_type -> everpage.v1.MakeTokenRequest
-	79,  // 90: everpage.v1.AdminService.IssueCertificate:input_type -> everpage.v1.IssueCertificateRequest
-	98,  // 91: everpage.v1.AdminService.IssueEndpointCertificate:input_type -> everpage.v1.IssueEndpointCertificateRequest
-	99,  // 92: everpage.v1.AdminService.ListAuthorities:input_type -> everpage.v1.ListAuthoritiesRequest
-	81,  // 93: everpage.v1.AdminService.ListCertificates:input_type -> everpage.v1.ListCertificatesRequest
-	84,  // 94: everpage.v1.AdminService.RevokeCertificate:input_type -> everpage.v1.RevokeCertificateRequest
-	86,  // 95: everpage.v1.AdminService.RotateSecrets:input_type -> everpage.v1.RotateSecretsRequest
-	48,  // 96: everpage.v1.AdminService.ReportProof:input_type -> everpage.v1.ReportProofRequest
-	0,   // 97: everpage.v1.AdminService.Activity:input_type -> everpage.v1.ActivityRequest
-	88,  // 98: everpage.v1.AdminService.ListNotable:input_type -> everpage.v1.ListNotableRequest
-	94,  // 99: everpage.v1.AdminService.ListWrites:input_type -> everpage.v1.ListWritesRequest
-	119, // 100: everpage.v1.AdminService.AddSource:input_type -> everpage.v1.AddSourceRequest
-	120, // 101: everpage.v1.AdminService.ListSources:input_type -> everpage.v1.ListSourcesRequest
-	121, // 102: everpage.v1.AdminService.RemoveSource:input_type -> everpage.v1.RemoveSourceRequest
-	6,   // 103: everpage.v1.AdminService.Attach:output_type -> everpage.v1.AttachResponse
-	19,  // 104: everpage.v1.AdminService.Detach:output_type -> everpage.v1.DetachResponse
-	6,   // 105: everpage.v1.AdminService.AcceptServer:output_type -> everpage.v1.AttachResponse
-	10,  // 106: everpage.v1.AdminService.TakeOver:output_type -> everpage.v1.TakeOverResponse
-	10,  // 107: everpage.v1.AdminService.CheckTakeOver:output_type -> everpage.v1.TakeOverResponse
-	13,  // 108: everpage.v1.AdminService.ConfirmTakeOver:output_type -> everpage.v1.TakeOverOutcome
-	13,  // 109: everpage.v1.AdminService.GiveBack:output_type -> everpage.v1.TakeOverOutcome
-	122, // 110: everpage.v1.AdminService.WatchPrimary:output_type -> everpage.v1.PrimaryView
-	123, // 111: everpage.v1.AdminService.HoldLock:output_type -> everpage.v1.HoldLockResponse
-	124, // 112: everpage.v1.AdminService.ReleaseLock:output_type -> everpage.v1.ReleaseLockResponse
-	125, // 113: everpage.v1.AdminService.AttachHolder:output_type -> everpage.v1.AttachHolderResponse
-	126, // 114: everpage.v1.AdminService.HandOver:output_type -> everpage.v1.HandOverResponse
-	127, // 115: everpage.v1.AdminService.OrderFailover:output_type -> everpage.v1.OrderFailoverResponse
-	78,  // 116: everpage.v1.AdminService.MakePrimaryToken:output_type -> everpage.v1.MakeTokenResponse
-	80,  // 117: everpage.v1.AdminService.RedeemPrimaryToken:output_type -> everpage.v1.IssueCertificateResponse
-	18,  // 118: everpage.v1.AdminService.DropHistory:output_type -> everpage.v1.DropHistoryResponse
-	23,  // 119: everpage.v1.AdminService.Status:output_type -> everpage.v1.StatusResponse
-	46,  // 120: everpage.v1.AdminService.Info:output_type -> everpage.v1.InfoResponse
-	56,  // 121: everpage.v1.AdminService.ReserveTimeline:output_type -> everpage.v1.ReserveTimelineResponse
-	34,  // 122: everpage.v1.AdminService.ReportMount:output_type -> everpage.v1.MountResponse
-	34,  // 123: everpage.v1.AdminService.ReleaseMount:output_type -> everpage.v1.MountResponse
-	34,  // 124: everpage.v1.AdminService.CheckMount:output_type -> everpage.v1.MountResponse
-	31,  // 125: everpage.v1.AdminService.WatchMount:output_type -> everpage.v1.MountStanding
-	36,  // 126: everpage.v1.AdminService.PutFreeSpace:output_type -> everpage.v1.PutFreeSpaceResponse
-	38,  // 127: everpage.v1.AdminService.GetFreeSpace:output_type -> everpage.v1.GetFreeSpaceResponse
-	58,  // 128: everpage.v1.AdminService.ReadTail:output_type -> everpage.v1.ReadTailResponse
-	60,  // 129: everpage.v1.AdminService.ReadWALFile:output_type -> everpage.v1.ReadWALFileResponse
-	54,  // 130: everpage.v1.AdminService.Check:output_type -> everpage.v1.CheckResponse
-	43,  // 131: everpage.v1.AdminService.Repair:output_type -> everpage.v1.RepairResponse
-	62,  // 132: everpage.v1.AdminService.SetNode:output_type -> everpage.v1.SetNodeResponse
-	64,  // 133: everpage.v1.AdminService.ListShards:output_type -> everpage.v1.ListShardsResponse
-	68,  // 134: everpage.v1.AdminService.MoveShard:output_type -> everpage.v1.MoveShardResponse
-	70,  // 135: everpage.v1.AdminService.SetCluster:output_type -> everpage.v1.SetClusterResponse
-	21,  // 136: everpage.v1.AdminService.ForgetServer:output_type -> everpage.v1.ForgetServerResponse
-	73,  // 137: everpage.v1.AdminService.ListChunks:output_type -> everpage.v1.ListChunksResponse
-	76,  // 138: everpage.v1.AdminService.MoveChunk:output_type -> everpage.v1.MoveChunkResponse
-	78,  // 139: everpage.v1.AdminService.MakeToken:output_type -> everpage.v1.MakeTokenResponse
-	80,  // 140: everpage.v1.AdminService.IssueCertificate:output_type -> everpage.v1.IssueCertificateResponse
-	80,  // 141: everpage.v1.AdminService.IssueEndpointCertificate:output_type -> everpage.v1.IssueCertificateResponse
-	100, // 142: everpage.v1.AdminService.ListAuthorities:output_type -> everpage.v1.ListAuthoritiesResponse
-	82,  // 143: everpage.v1.AdminService.ListCertificates:output_type -> everpage.v1.ListCertificatesResponse
-	85,  // 144: everpage.v1.AdminService.RevokeCertificate:output_type -> everpage.v1.RevokeCertificateResponse
-	87,  // 145: everpage.v1.AdminService.RotateSecrets:output_type -> everpage.v1.RotateSecretsResponse
-	49,  // 146: everpage.v1.AdminService.ReportProof:output_type -> everpage.v1.ReportProofResponse
-	1,   // 147: everpage.v1.AdminService.Activity:output_type -> everpage.v1.ActivityResponse
-	89,  // 148: everpage.v1.AdminService.ListNotable:output_type -> everpage.v1.ListNotableResponse
-	95,  // 149: everpage.v1.AdminService.ListWrites:output_type -> everpage.v1.ListWritesResponse
-	6,   // 150: everpage.v1.AdminService.AddSource:output_type -> everpage.v1.AttachResponse
-	128, // 151: everpage.v1.AdminService.ListSources:output_type -> everpage.v1.ListSourcesResponse
-	129, // 152: everpage.v1.AdminService.RemoveSource:output_type -> everpage.v1.RemoveSourceResponse
-	103, // [103:153] is the sub-list for method output_type
-	53,  // [53:103] is the sub-list for method input_type
-	53,  // [53:53] is the sub-list for extension type_name
-	53,  // [53:53] is the sub-list for extension extendee
-	0,   // [0:53] is the sub-list for field type_name
+	110, // 26: everpage.v1.FollowStatus.reason:type_name -> everpage.v1.Reason
+	44,  // 27: everpage.v1.RepairResponse.relations:type_name -> everpage.v1.DamagedRelation
+	50,  // 28: everpage.v1.InfoResponse.branches:type_name -> everpage.v1.BranchInfo
+	47,  // 29: everpage.v1.InfoResponse.proof:type_name -> everpage.v1.Proof
+	47,  // 30: everpage.v1.ReportProofRequest.proof:type_name -> everpage.v1.Proof
+	52,  // 31: everpage.v1.BranchInfo.lost:type_name -> everpage.v1.LostCommit
+	44,  // 32: everpage.v1.BranchInfo.damaged:type_name -> everpage.v1.DamagedRelation
+	51,  // 33: everpage.v1.BranchInfo.restore_points:type_name -> everpage.v1.RestorePoint
+	101, // 34: everpage.v1.ReserveTimelineResponse.histories:type_name -> everpage.v1.ReserveTimelineResponse.HistoriesEntry
+	102, // 35: everpage.v1.ReserveTimelineResponse.planned:type_name -> everpage.v1.ReserveTimelineResponse.PlannedEntry
+	65,  // 36: everpage.v1.ListShardsResponse.shards:type_name -> everpage.v1.ShardInfo
+	66,  // 37: everpage.v1.ShardInfo.replicas:type_name -> everpage.v1.ShardReplica
+	111, // 38: everpage.v1.ListChunksRequest.rel:type_name -> everpage.v1.RelFork
+	72,  // 39: everpage.v1.ListChunksRequest.after:type_name -> everpage.v1.ChunkName
+	111, // 40: everpage.v1.ChunkName.rel:type_name -> everpage.v1.RelFork
+	74,  // 41: everpage.v1.ListChunksResponse.chunks:type_name -> everpage.v1.ChunkInfo
+	72,  // 42: everpage.v1.ChunkInfo.chunk:type_name -> everpage.v1.ChunkName
+	66,  // 43: everpage.v1.ChunkInfo.replicas:type_name -> everpage.v1.ShardReplica
+	72,  // 44: everpage.v1.MoveChunkRequest.chunk:type_name -> everpage.v1.ChunkName
+	83,  // 45: everpage.v1.ListCertificatesResponse.certificates:type_name -> everpage.v1.Certificate
+	91,  // 46: everpage.v1.ListNotableResponse.transactions:type_name -> everpage.v1.NotableTransaction
+	90,  // 47: everpage.v1.ListNotableResponse.gaps:type_name -> everpage.v1.LSNRange
+	92,  // 48: everpage.v1.NotableTransaction.files:type_name -> everpage.v1.NotableFile
+	93,  // 49: everpage.v1.NotableTransaction.messages:type_name -> everpage.v1.LogicalMessage
+	90,  // 50: everpage.v1.ListWritesResponse.gaps:type_name -> everpage.v1.LSNRange
+	96,  // 51: everpage.v1.ListWritesResponse.commits:type_name -> everpage.v1.CommitWrites
+	97,  // 52: everpage.v1.ListWritesResponse.buckets:type_name -> everpage.v1.WriteBucket
+	93,  // 53: everpage.v1.ListWritesResponse.messages:type_name -> everpage.v1.LogicalMessage
+	5,   // 54: everpage.v1.AdminService.Attach:input_type -> everpage.v1.AttachRequest
+	16,  // 55: everpage.v1.AdminService.Detach:input_type -> everpage.v1.DetachRequest
+	8,   // 56: everpage.v1.AdminService.AcceptServer:input_type -> everpage.v1.AcceptServerRequest
+	9,   // 57: everpage.v1.AdminService.TakeOver:input_type -> everpage.v1.TakeOverRequest
+	9,   // 58: everpage.v1.AdminService.CheckTakeOver:input_type -> everpage.v1.TakeOverRequest
+	11,  // 59: everpage.v1.AdminService.ConfirmTakeOver:input_type -> everpage.v1.ConfirmTakeOverRequest
+	12,  // 60: everpage.v1.AdminService.GiveBack:input_type -> everpage.v1.GiveBackRequest
+	112, // 61: everpage.v1.AdminService.WatchPrimary:input_type -> everpage.v1.WatchPrimaryRequest
+	113, // 62: everpage.v1.AdminService.HoldLock:input_type -> everpage.v1.HoldLockRequest
+	114, // 63: everpage.v1.AdminService.ReleaseLock:input_type -> everpage.v1.ReleaseLockRequest
+	115, // 64: everpage.v1.AdminService.AttachHolder:input_type -> everpage.v1.AttachHolderRequest
+	116, // 65: everpage.v1.AdminService.HandOver:input_type -> everpage.v1.HandOverRequest
+	117, // 66: everpage.v1.AdminService.OrderFailover:input_type -> everpage.v1.OrderFailoverRequest
+	118, // 67: everpage.v1.AdminService.MakePrimaryToken:input_type -> everpage.v1.MakePrimaryTokenRequest
+	119, // 68: everpage.v1.AdminService.RedeemPrimaryToken:input_type -> everpage.v1.RedeemPrimaryTokenRequest
+	17,  // 69: everpage.v1.AdminService.DropHistory:input_type -> everpage.v1.DropHistoryRequest
+	22,  // 70: everpage.v1.AdminService.Status:input_type -> everpage.v1.StatusRequest
+	45,  // 71: everpage.v1.AdminService.Info:input_type -> everpage.v1.InfoRequest
+	55,  // 72: everpage.v1.AdminService.ReserveTimeline:input_type -> everpage.v1.ReserveTimelineRequest
+	28,  // 73: everpage.v1.AdminService.ReportMount:input_type -> everpage.v1.ReportMountRequest
+	32,  // 74: everpage.v1.AdminService.ReleaseMount:input_type -> everpage.v1.ReleaseMountRequest
+	33,  // 75: everpage.v1.AdminService.CheckMount:input_type -> everpage.v1.CheckMountRequest
+	30,  // 76: everpage.v1.AdminService.WatchMount:input_type -> everpage.v1.WatchMountRequest
+	35,  // 77: everpage.v1.AdminService.PutFreeSpace:input_type -> everpage.v1.PutFreeSpaceRequest
+	37,  // 78: everpage.v1.AdminService.GetFreeSpace:input_type -> everpage.v1.GetFreeSpaceRequest
+	57,  // 79: everpage.v1.AdminService.ReadTail:input_type -> everpage.v1.ReadTailRequest
+	59,  // 80: everpage.v1.AdminService.ReadWALFile:input_type -> everpage.v1.ReadWALFileRequest
+	53,  // 81: everpage.v1.AdminService.Check:input_type -> everpage.v1.CheckRequest
+	42,  // 82: everpage.v1.AdminService.Repair:input_type -> everpage.v1.RepairRequest
+	61,  // 83: everpage.v1.AdminService.SetNode:input_type -> everpage.v1.SetNodeRequest
+	63,  // 84: everpage.v1.AdminService.ListShards:input_type -> everpage.v1.ListShardsRequest
+	67,  // 85: everpage.v1.AdminService.MoveShard:input_type -> everpage.v1.MoveShardRequest
+	69,  // 86: everpage.v1.AdminService.SetCluster:input_type -> everpage.v1.SetClusterRequest
+	20,  // 87: everpage.v1.AdminService.ForgetServer:input_type -> everpage.v1.ForgetServerRequest
+	71,  // 88: everpage.v1.AdminService.ListChunks:input_type -> everpage.v1.ListChunksRequest
+	75,  // 89: everpage.v1.AdminService.MoveChunk:input_type -> everpage.v1.MoveChunkRequest
+	77,  // 90: everpage.v1.AdminService.MakeToken:input_type -> everpage.v1.MakeTokenRequest
+	79,  // 91: everpage.v1.AdminService.IssueCertificate:input_type -> everpage.v1.IssueCertificateRequest
+	98,  // 92: everpage.v1.AdminService.IssueEndpointCertificate:input_type -> everpage.v1.IssueEndpointCertificateRequest
+	99,  // 93: everpage.v1.AdminService.ListAuthorities:input_type -> everpage.v1.ListAuthoritiesRequest
+	81,  // 94: everpage.v1.AdminService.ListCertificates:input_type -> everpage.v1.ListCertificatesRequest
+	84,  // 95: everpage.v1.AdminService.RevokeCertificate:input_type -> everpage.v1.RevokeCertificateRequest
+	86,  // 96: everpage.v1.AdminService.RotateSecrets:input_type -> everpage.v1.RotateSecretsRequest
+	48,  // 97: everpage.v1.AdminService.ReportProof:input_type -> everpage.v1.ReportProofRequest
+	0,   // 98: everpage.v1.AdminService.Activity:input_type -> everpage.v1.ActivityRequest
+	88,  // 99: everpage.v1.AdminService.ListNotable:input_type -> everpage.v1.ListNotableRequest
+	94,  // 100: everpage.v1.AdminService.ListWrites:input_type -> everpage.v1.ListWritesRequest
+	120, // 101: everpage.v1.AdminService.AddSource:input_type -> everpage.v1.AddSourceRequest
+	121, // 102: everpage.v1.AdminService.ListSources:input_type -> everpage.v1.ListSourcesRequest
+	122, // 103: everpage.v1.AdminService.RemoveSource:input_type -> everpage.v1.RemoveSourceRequest
+	6,   // 104: everpage.v1.AdminService.Attach:output_type -> everpage.v1.AttachResponse
+	19,  // 105: everpage.v1.AdminService.Detach:output_type -> everpage.v1.DetachResponse
+	6,   // 106: everpage.v1.AdminService.AcceptServer:output_type -> everpage.v1.AttachResponse
+	10,  // 107: everpage.v1.AdminService.TakeOver:output_type -> everpage.v1.TakeOverResponse
+	10,  // 108: everpage.v1.AdminService.CheckTakeOver:output_type -> everpage.v1.TakeOverResponse
+	13,  // 109: everpage.v1.AdminService.ConfirmTakeOver:output_type -> everpage.v1.TakeOverOutcome
+	13,  // 110: everpage.v1.AdminService.GiveBack:output_type -> everpage.v1.TakeOverOutcome
+	123, // 111: everpage.v1.AdminService.WatchPrimary:output_type -> everpage.v1.PrimaryView
+	124, // 112: everpage.v1.AdminService.HoldLock:output_type -> everpage.v1.HoldLockResponse
+	125, // 113: everpage.v1.AdminService.ReleaseLock:output_type -> everpage.v1.ReleaseLockResponse
+	126, // 114: everpage.v1.AdminService.AttachHolder:output_type -> everpage.v1.AttachHolderResponse
+	127, // 115: everpage.v1.AdminService.HandOver:output_type -> everpage.v1.HandOverResponse
+	128, // 116: everpage.v1.AdminService.OrderFailover:output_type -> everpage.v1.OrderFailoverResponse
+	78,  // 117: everpage.v1.AdminService.MakePrimaryToken:output_type -> everpage.v1.MakeTokenResponse
+	80,  // 118: everpage.v1.AdminService.RedeemPrimaryToken:output_type -> everpage.v1.IssueCertificateResponse
+	18,  // 119: everpage.v1.AdminService.DropHistory:output_type -> everpage.v1.DropHistoryResponse
+	23,  // 120: everpage.v1.AdminService.Status:output_type -> everpage.v1.StatusResponse
+	46,  // 121: everpage.v1.AdminService.Info:output_type -> everpage.v1.InfoResponse
+	56,  // 122: everpage.v1.AdminService.ReserveTimeline:output_type -> everpage.v1.ReserveTimelineResponse
+	34,  // 123: everpage.v1.AdminService.ReportMount:output_type -> everpage.v1.MountResponse
+	34,  // 124: everpage.v1.AdminService.ReleaseMount:output_type -> everpage.v1.MountResponse
+	34,  // 125: everpage.v1.AdminService.CheckMount:output_type -> everpage.v1.MountResponse
+	31,  // 126: everpage.v1.AdminService.WatchMount:output_type -> everpage.v1.MountStanding
+	36,  // 127: everpage.v1.AdminService.PutFreeSpace:output_type -> everpage.v1.PutFreeSpaceResponse
+	38,  // 128: everpage.v1.AdminService.GetFreeSpace:output_type -> everpage.v1.GetFreeSpaceResponse
+	58,  // 129: everpage.v1.AdminService.ReadTail:output_type -> everpage.v1.ReadTailResponse
+	60,  // 130: everpage.v1.AdminService.ReadWALFile:output_type -> everpage.v1.ReadWALFileResponse
+	54,  // 131: everpage.v1.AdminService.Check:output_type -> everpage.v1.CheckResponse
+	43,  // 132: everpage.v1.AdminService.Repair:output_type -> everpage.v1.RepairResponse
+	62,  // 133: everpage.v1.AdminService.SetNode:output_type -> everpage.v1.SetNodeResponse
+	64,  // 134: everpage.v1.AdminService.ListShards:output_type -> everpage.v1.ListShardsResponse
+	68,  // 135: everpage.v1.AdminService.MoveShard:output_type -> everpage.v1.MoveShardResponse
+	70,  // 136: everpage.v1.AdminService.SetCluster:output_type -> everpage.v1.SetClusterResponse
+	21,  // 137: everpage.v1.AdminService.ForgetServer:output_type -> everpage.v1.ForgetServerResponse
+	73,  // 138: everpage.v1.AdminService.ListChunks:output_type -> everpage.v1.ListChunksResponse
+	76,  // 139: everpage.v1.AdminService.MoveChunk:output_type -> everpage.v1.MoveChunkResponse
+	78,  // 140: everpage.v1.AdminService.MakeToken:output_type -> everpage.v1.MakeTokenResponse
+	80,  // 141: everpage.v1.AdminService.IssueCertificate:output_type -> everpage.v1.IssueCertificateResponse
+	80,  // 142: everpage.v1.AdminService.IssueEndpointCertificate:output_type -> everpage.v1.IssueCertificateResponse
+	100, // 143: everpage.v1.AdminService.ListAuthorities:output_type -> everpage.v1.ListAuthoritiesResponse
+	82,  // 144: everpage.v1.AdminService.ListCertificates:output_type -> everpage.v1.ListCertificatesResponse
+	85,  // 145: everpage.v1.AdminService.RevokeCertificate:output_type -> everpage.v1.RevokeCertificateResponse
+	87,  // 146: everpage.v1.AdminService.RotateSecrets:output_type -> everpage.v1.RotateSecretsResponse
+	49,  // 147: everpage.v1.AdminService.ReportProof:output_type -> everpage.v1.ReportProofResponse
+	1,   // 148: everpage.v1.AdminService.Activity:output_type -> everpage.v1.ActivityResponse
+	89,  // 149: everpage.v1.AdminService.ListNotable:output_type -> everpage.v1.ListNotableResponse
+	95,  // 150: everpage.v1.AdminService.ListWrites:output_type -> everpage.v1.ListWritesResponse
+	6,   // 151: everpage.v1.AdminService.AddSource:output_type -> everpage.v1.AttachResponse
+	129, // 152: everpage.v1.AdminService.ListSources:output_type -> everpage.v1.ListSourcesResponse
+	130, // 153: everpage.v1.AdminService.RemoveSource:output_type -> everpage.v1.RemoveSourceResponse
+	104, // [104:154] is the sub-list for method output_type
+	54,  // [54:104] is the sub-list for method input_type
+	54,  // [54:54] is the sub-list for extension type_name
+	54,  // [54:54] is the sub-list for extension extendee
+	0,   // [0:54] is the sub-list for field type_name
 }
 
 func init() { file_everpage_v1_admin_proto_init() }
@@ -8290,6 +8321,8 @@ func file_everpage_v1_admin_proto_init() {
 	file_everpage_v1_source_proto_init()
 	file_everpage_v1_types_proto_init()
 	file_everpage_v1_admin_proto_msgTypes[10].OneofWrappers = []any{}
+	file_everpage_v1_admin_proto_msgTypes[39].OneofWrappers = []any{}
+	file_everpage_v1_admin_proto_msgTypes[40].OneofWrappers = []any{}
 	file_everpage_v1_admin_proto_msgTypes[50].OneofWrappers = []any{}
 	file_everpage_v1_admin_proto_msgTypes[71].OneofWrappers = []any{}
 	type x struct{}

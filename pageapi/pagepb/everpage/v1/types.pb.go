@@ -94,6 +94,65 @@ func (Code) EnumDescriptor() ([]byte, []int) {
 	return file_everpage_v1_types_proto_rawDescGZIP(), []int{0}
 }
 
+// Reason distinguishes the errors on which a client acts, whatever their code and message.
+type Reason int32
+
+const (
+	Reason_REASON_UNSPECIFIED    Reason = 0 // the node's release is older than 0.8
+	Reason_REASON_OTHER          Reason = 1
+	Reason_REASON_OBJECT_MISSING Reason = 2 // the object store lacks an object
+	Reason_REASON_ARCHIVE_GAP    Reason = 3 // the WAL archive continues after a gap
+	Reason_REASON_LOGIN_REFUSED  Reason = 4 // the server refuses the node's role, password or address
+	Reason_REASON_OTHER_SYSTEM   Reason = 5 // the server is a different database cluster
+)
+
+// Enum value maps for Reason.
+var (
+	Reason_name = map[int32]string{
+		0: "REASON_UNSPECIFIED",
+		1: "REASON_OTHER",
+		2: "REASON_OBJECT_MISSING",
+		3: "REASON_ARCHIVE_GAP",
+		4: "REASON_LOGIN_REFUSED",
+		5: "REASON_OTHER_SYSTEM",
+	}
+	Reason_value = map[string]int32{
+		"REASON_UNSPECIFIED":    0,
+		"REASON_OTHER":          1,
+		"REASON_OBJECT_MISSING": 2,
+		"REASON_ARCHIVE_GAP":    3,
+		"REASON_LOGIN_REFUSED":  4,
+		"REASON_OTHER_SYSTEM":   5,
+	}
+)
+
+func (x Reason) Enum() *Reason {
+	p := new(Reason)
+	*p = x
+	return p
+}
+
+func (x Reason) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (Reason) Descriptor() protoreflect.EnumDescriptor {
+	return file_everpage_v1_types_proto_enumTypes[1].Descriptor()
+}
+
+func (Reason) Type() protoreflect.EnumType {
+	return &file_everpage_v1_types_proto_enumTypes[1]
+}
+
+func (x Reason) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use Reason.Descriptor instead.
+func (Reason) EnumDescriptor() ([]byte, []int) {
+	return file_everpage_v1_types_proto_rawDescGZIP(), []int{1}
+}
+
 // RelFork names one fork of a relation: tablespace OID, database OID (0 for shared catalogs), relation number, fork
 // number (0 main, 1 fsm, 2 vm, 3 init).
 type RelFork struct {
@@ -164,18 +223,64 @@ func (x *RelFork) GetFork() uint32 {
 	return 0
 }
 
+// ErrorReason is a detail of a call's error.
+type ErrorReason struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Reason        Reason                 `protobuf:"varint,1,opt,name=reason,proto3,enum=everpage.v1.Reason" json:"reason,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ErrorReason) Reset() {
+	*x = ErrorReason{}
+	mi := &file_everpage_v1_types_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ErrorReason) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ErrorReason) ProtoMessage() {}
+
+func (x *ErrorReason) ProtoReflect() protoreflect.Message {
+	mi := &file_everpage_v1_types_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ErrorReason.ProtoReflect.Descriptor instead.
+func (*ErrorReason) Descriptor() ([]byte, []int) {
+	return file_everpage_v1_types_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *ErrorReason) GetReason() Reason {
+	if x != nil {
+		return x.Reason
+	}
+	return Reason_REASON_UNSPECIFIED
+}
+
 type Status struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Code          Code                   `protobuf:"varint,1,opt,name=code,proto3,enum=everpage.v1.Code" json:"code,omitempty"`
 	Message       string                 `protobuf:"bytes,2,opt,name=message,proto3" json:"message,omitempty"`
 	Lost          bool                   `protobuf:"varint,3,opt,name=lost,proto3" json:"lost,omitempty"` // with CODE_CORRUPT: the node cannot produce one of the pages from any copy
+	Reason        Reason                 `protobuf:"varint,4,opt,name=reason,proto3,enum=everpage.v1.Reason" json:"reason,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Status) Reset() {
 	*x = Status{}
-	mi := &file_everpage_v1_types_proto_msgTypes[1]
+	mi := &file_everpage_v1_types_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -187,7 +292,7 @@ func (x *Status) String() string {
 func (*Status) ProtoMessage() {}
 
 func (x *Status) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_types_proto_msgTypes[1]
+	mi := &file_everpage_v1_types_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -200,7 +305,7 @@ func (x *Status) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Status.ProtoReflect.Descriptor instead.
 func (*Status) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_types_proto_rawDescGZIP(), []int{1}
+	return file_everpage_v1_types_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *Status) GetCode() Code {
@@ -224,6 +329,13 @@ func (x *Status) GetLost() bool {
 	return false
 }
 
+func (x *Status) GetReason() Reason {
+	if x != nil {
+		return x.Reason
+	}
+	return Reason_REASON_UNSPECIFIED
+}
+
 // Position chooses the state to read: an LSN, or (0) the newest readable one.
 type Position struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
@@ -238,7 +350,7 @@ type Position struct {
 
 func (x *Position) Reset() {
 	*x = Position{}
-	mi := &file_everpage_v1_types_proto_msgTypes[2]
+	mi := &file_everpage_v1_types_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -250,7 +362,7 @@ func (x *Position) String() string {
 func (*Position) ProtoMessage() {}
 
 func (x *Position) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_types_proto_msgTypes[2]
+	mi := &file_everpage_v1_types_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -263,7 +375,7 @@ func (x *Position) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Position.ProtoReflect.Descriptor instead.
 func (*Position) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_types_proto_rawDescGZIP(), []int{2}
+	return file_everpage_v1_types_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *Position) GetBranch() uint32 {
@@ -305,7 +417,7 @@ type Target struct {
 
 func (x *Target) Reset() {
 	*x = Target{}
-	mi := &file_everpage_v1_types_proto_msgTypes[3]
+	mi := &file_everpage_v1_types_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -317,7 +429,7 @@ func (x *Target) String() string {
 func (*Target) ProtoMessage() {}
 
 func (x *Target) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_types_proto_msgTypes[3]
+	mi := &file_everpage_v1_types_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -330,7 +442,7 @@ func (x *Target) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Target.ProtoReflect.Descriptor instead.
 func (*Target) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_types_proto_rawDescGZIP(), []int{3}
+	return file_everpage_v1_types_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *Target) GetBranch() uint32 {
@@ -399,7 +511,7 @@ type Collecting struct {
 
 func (x *Collecting) Reset() {
 	*x = Collecting{}
-	mi := &file_everpage_v1_types_proto_msgTypes[4]
+	mi := &file_everpage_v1_types_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -411,7 +523,7 @@ func (x *Collecting) String() string {
 func (*Collecting) ProtoMessage() {}
 
 func (x *Collecting) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_types_proto_msgTypes[4]
+	mi := &file_everpage_v1_types_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -424,7 +536,7 @@ func (x *Collecting) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Collecting.ProtoReflect.Descriptor instead.
 func (*Collecting) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_types_proto_rawDescGZIP(), []int{4}
+	return file_everpage_v1_types_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *Collecting) GetRunning() bool {
@@ -506,7 +618,7 @@ type NodeHealth struct {
 
 func (x *NodeHealth) Reset() {
 	*x = NodeHealth{}
-	mi := &file_everpage_v1_types_proto_msgTypes[5]
+	mi := &file_everpage_v1_types_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -518,7 +630,7 @@ func (x *NodeHealth) String() string {
 func (*NodeHealth) ProtoMessage() {}
 
 func (x *NodeHealth) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_types_proto_msgTypes[5]
+	mi := &file_everpage_v1_types_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -531,7 +643,7 @@ func (x *NodeHealth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeHealth.ProtoReflect.Descriptor instead.
 func (*NodeHealth) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_types_proto_rawDescGZIP(), []int{5}
+	return file_everpage_v1_types_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *NodeHealth) GetClockUs() int64 {
@@ -644,7 +756,7 @@ type RefusedMount struct {
 
 func (x *RefusedMount) Reset() {
 	*x = RefusedMount{}
-	mi := &file_everpage_v1_types_proto_msgTypes[6]
+	mi := &file_everpage_v1_types_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -656,7 +768,7 @@ func (x *RefusedMount) String() string {
 func (*RefusedMount) ProtoMessage() {}
 
 func (x *RefusedMount) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_types_proto_msgTypes[6]
+	mi := &file_everpage_v1_types_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -669,7 +781,7 @@ func (x *RefusedMount) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RefusedMount.ProtoReflect.Descriptor instead.
 func (*RefusedMount) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_types_proto_rawDescGZIP(), []int{6}
+	return file_everpage_v1_types_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *RefusedMount) GetHolder() string {
@@ -705,7 +817,7 @@ type UnusedSetting struct {
 
 func (x *UnusedSetting) Reset() {
 	*x = UnusedSetting{}
-	mi := &file_everpage_v1_types_proto_msgTypes[7]
+	mi := &file_everpage_v1_types_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -717,7 +829,7 @@ func (x *UnusedSetting) String() string {
 func (*UnusedSetting) ProtoMessage() {}
 
 func (x *UnusedSetting) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_types_proto_msgTypes[7]
+	mi := &file_everpage_v1_types_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -730,7 +842,7 @@ func (x *UnusedSetting) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnusedSetting.ProtoReflect.Descriptor instead.
 func (*UnusedSetting) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_types_proto_rawDescGZIP(), []int{7}
+	return file_everpage_v1_types_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *UnusedSetting) GetKeys() []string {
@@ -767,7 +879,7 @@ type Duty struct {
 
 func (x *Duty) Reset() {
 	*x = Duty{}
-	mi := &file_everpage_v1_types_proto_msgTypes[8]
+	mi := &file_everpage_v1_types_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -779,7 +891,7 @@ func (x *Duty) String() string {
 func (*Duty) ProtoMessage() {}
 
 func (x *Duty) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_types_proto_msgTypes[8]
+	mi := &file_everpage_v1_types_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -792,7 +904,7 @@ func (x *Duty) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Duty.ProtoReflect.Descriptor instead.
 func (*Duty) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_types_proto_rawDescGZIP(), []int{8}
+	return file_everpage_v1_types_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Duty) GetName() string {
@@ -838,7 +950,7 @@ type DutyFailure struct {
 
 func (x *DutyFailure) Reset() {
 	*x = DutyFailure{}
-	mi := &file_everpage_v1_types_proto_msgTypes[9]
+	mi := &file_everpage_v1_types_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -850,7 +962,7 @@ func (x *DutyFailure) String() string {
 func (*DutyFailure) ProtoMessage() {}
 
 func (x *DutyFailure) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_types_proto_msgTypes[9]
+	mi := &file_everpage_v1_types_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -863,7 +975,7 @@ func (x *DutyFailure) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DutyFailure.ProtoReflect.Descriptor instead.
 func (*DutyFailure) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_types_proto_rawDescGZIP(), []int{9}
+	return file_everpage_v1_types_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *DutyFailure) GetCheck() string {
@@ -926,7 +1038,7 @@ type ReplicaLoss struct {
 
 func (x *ReplicaLoss) Reset() {
 	*x = ReplicaLoss{}
-	mi := &file_everpage_v1_types_proto_msgTypes[10]
+	mi := &file_everpage_v1_types_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -938,7 +1050,7 @@ func (x *ReplicaLoss) String() string {
 func (*ReplicaLoss) ProtoMessage() {}
 
 func (x *ReplicaLoss) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_types_proto_msgTypes[10]
+	mi := &file_everpage_v1_types_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -951,7 +1063,7 @@ func (x *ReplicaLoss) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplicaLoss.ProtoReflect.Descriptor instead.
 func (*ReplicaLoss) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_types_proto_rawDescGZIP(), []int{10}
+	return file_everpage_v1_types_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *ReplicaLoss) GetBranch() uint32 {
@@ -984,7 +1096,7 @@ type StoreHealth struct {
 
 func (x *StoreHealth) Reset() {
 	*x = StoreHealth{}
-	mi := &file_everpage_v1_types_proto_msgTypes[11]
+	mi := &file_everpage_v1_types_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -996,7 +1108,7 @@ func (x *StoreHealth) String() string {
 func (*StoreHealth) ProtoMessage() {}
 
 func (x *StoreHealth) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_types_proto_msgTypes[11]
+	mi := &file_everpage_v1_types_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1009,7 +1121,7 @@ func (x *StoreHealth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreHealth.ProtoReflect.Descriptor instead.
 func (*StoreHealth) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_types_proto_rawDescGZIP(), []int{11}
+	return file_everpage_v1_types_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *StoreHealth) GetStalls() []*BackupStall {
@@ -1075,7 +1187,7 @@ type BackupStall struct {
 
 func (x *BackupStall) Reset() {
 	*x = BackupStall{}
-	mi := &file_everpage_v1_types_proto_msgTypes[12]
+	mi := &file_everpage_v1_types_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1087,7 +1199,7 @@ func (x *BackupStall) String() string {
 func (*BackupStall) ProtoMessage() {}
 
 func (x *BackupStall) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_types_proto_msgTypes[12]
+	mi := &file_everpage_v1_types_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1100,7 +1212,7 @@ func (x *BackupStall) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupStall.ProtoReflect.Descriptor instead.
 func (*BackupStall) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_types_proto_rawDescGZIP(), []int{12}
+	return file_everpage_v1_types_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *BackupStall) GetStage() string {
@@ -1150,7 +1262,7 @@ type StoreProblem struct {
 
 func (x *StoreProblem) Reset() {
 	*x = StoreProblem{}
-	mi := &file_everpage_v1_types_proto_msgTypes[13]
+	mi := &file_everpage_v1_types_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1162,7 +1274,7 @@ func (x *StoreProblem) String() string {
 func (*StoreProblem) ProtoMessage() {}
 
 func (x *StoreProblem) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_types_proto_msgTypes[13]
+	mi := &file_everpage_v1_types_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1175,7 +1287,7 @@ func (x *StoreProblem) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoreProblem.ProtoReflect.Descriptor instead.
 func (*StoreProblem) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_types_proto_rawDescGZIP(), []int{13}
+	return file_everpage_v1_types_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *StoreProblem) GetWhat() string {
@@ -1213,7 +1325,7 @@ type SlotHealth struct {
 
 func (x *SlotHealth) Reset() {
 	*x = SlotHealth{}
-	mi := &file_everpage_v1_types_proto_msgTypes[14]
+	mi := &file_everpage_v1_types_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1225,7 +1337,7 @@ func (x *SlotHealth) String() string {
 func (*SlotHealth) ProtoMessage() {}
 
 func (x *SlotHealth) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_types_proto_msgTypes[14]
+	mi := &file_everpage_v1_types_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1238,7 +1350,7 @@ func (x *SlotHealth) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SlotHealth.ProtoReflect.Descriptor instead.
 func (*SlotHealth) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_types_proto_rawDescGZIP(), []int{14}
+	return file_everpage_v1_types_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *SlotHealth) GetName() string {
@@ -1289,7 +1401,7 @@ type LocalHistory struct {
 
 func (x *LocalHistory) Reset() {
 	*x = LocalHistory{}
-	mi := &file_everpage_v1_types_proto_msgTypes[15]
+	mi := &file_everpage_v1_types_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1301,7 +1413,7 @@ func (x *LocalHistory) String() string {
 func (*LocalHistory) ProtoMessage() {}
 
 func (x *LocalHistory) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_types_proto_msgTypes[15]
+	mi := &file_everpage_v1_types_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1314,7 +1426,7 @@ func (x *LocalHistory) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LocalHistory.ProtoReflect.Descriptor instead.
 func (*LocalHistory) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_types_proto_rawDescGZIP(), []int{15}
+	return file_everpage_v1_types_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *LocalHistory) GetSeconds() uint64 {
@@ -1360,7 +1472,7 @@ type DiskBudget struct {
 
 func (x *DiskBudget) Reset() {
 	*x = DiskBudget{}
-	mi := &file_everpage_v1_types_proto_msgTypes[16]
+	mi := &file_everpage_v1_types_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1372,7 +1484,7 @@ func (x *DiskBudget) String() string {
 func (*DiskBudget) ProtoMessage() {}
 
 func (x *DiskBudget) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_types_proto_msgTypes[16]
+	mi := &file_everpage_v1_types_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1385,7 +1497,7 @@ func (x *DiskBudget) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DiskBudget.ProtoReflect.Descriptor instead.
 func (*DiskBudget) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_types_proto_rawDescGZIP(), []int{16}
+	return file_everpage_v1_types_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *DiskBudget) GetBytes() uint64 {
@@ -1442,7 +1554,7 @@ type PageReads struct {
 
 func (x *PageReads) Reset() {
 	*x = PageReads{}
-	mi := &file_everpage_v1_types_proto_msgTypes[17]
+	mi := &file_everpage_v1_types_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1454,7 +1566,7 @@ func (x *PageReads) String() string {
 func (*PageReads) ProtoMessage() {}
 
 func (x *PageReads) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_types_proto_msgTypes[17]
+	mi := &file_everpage_v1_types_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1467,7 +1579,7 @@ func (x *PageReads) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PageReads.ProtoReflect.Descriptor instead.
 func (*PageReads) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_types_proto_rawDescGZIP(), []int{17}
+	return file_everpage_v1_types_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *PageReads) GetPages() uint64 {
@@ -1500,11 +1612,14 @@ const file_everpage_v1_types_proto_rawDesc = "" +
 	"\x03spc\x18\x01 \x01(\rR\x03spc\x12\x0e\n" +
 	"\x02db\x18\x02 \x01(\rR\x02db\x12\x10\n" +
 	"\x03rel\x18\x03 \x01(\rR\x03rel\x12\x12\n" +
-	"\x04fork\x18\x04 \x01(\rR\x04fork\"]\n" +
+	"\x04fork\x18\x04 \x01(\rR\x04fork\":\n" +
+	"\vErrorReason\x12+\n" +
+	"\x06reason\x18\x01 \x01(\x0e2\x13.everpage.v1.ReasonR\x06reason\"\x8a\x01\n" +
 	"\x06Status\x12%\n" +
 	"\x04code\x18\x01 \x01(\x0e2\x11.everpage.v1.CodeR\x04code\x12\x18\n" +
 	"\amessage\x18\x02 \x01(\tR\amessage\x12\x12\n" +
-	"\x04lost\x18\x03 \x01(\bR\x04lost\"H\n" +
+	"\x04lost\x18\x03 \x01(\bR\x04lost\x12+\n" +
+	"\x06reason\x18\x04 \x01(\x0e2\x13.everpage.v1.ReasonR\x06reason\"H\n" +
 	"\bPosition\x12\x16\n" +
 	"\x06branch\x18\x01 \x01(\rR\x06branch\x12\x10\n" +
 	"\x03lsn\x18\x02 \x01(\x04R\x03lsn\x12\x12\n" +
@@ -1637,7 +1752,14 @@ const file_everpage_v1_types_proto_rawDesc = "" +
 	"\x0eCODE_EXHAUSTED\x10\b\x12\x13\n" +
 	"\x0fCODE_MAIN_MOVED\x10\t\x12\x0f\n" +
 	"\vCODE_DENIED\x10\n" +
-	"B,Z*everpage/pageapi/pagepb/everpage/v1;pagepbb\x06proto3"
+	"*\x98\x01\n" +
+	"\x06Reason\x12\x16\n" +
+	"\x12REASON_UNSPECIFIED\x10\x00\x12\x10\n" +
+	"\fREASON_OTHER\x10\x01\x12\x19\n" +
+	"\x15REASON_OBJECT_MISSING\x10\x02\x12\x16\n" +
+	"\x12REASON_ARCHIVE_GAP\x10\x03\x12\x18\n" +
+	"\x14REASON_LOGIN_REFUSED\x10\x04\x12\x17\n" +
+	"\x13REASON_OTHER_SYSTEM\x10\x05B,Z*everpage/pageapi/pagepb/everpage/v1;pagepbb\x06proto3"
 
 var (
 	file_everpage_v1_types_proto_rawDescOnce sync.Once
@@ -1651,46 +1773,50 @@ func file_everpage_v1_types_proto_rawDescGZIP() []byte {
 	return file_everpage_v1_types_proto_rawDescData
 }
 
-var file_everpage_v1_types_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_everpage_v1_types_proto_msgTypes = make([]protoimpl.MessageInfo, 18)
+var file_everpage_v1_types_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
+var file_everpage_v1_types_proto_msgTypes = make([]protoimpl.MessageInfo, 19)
 var file_everpage_v1_types_proto_goTypes = []any{
 	(Code)(0),             // 0: everpage.v1.Code
-	(*RelFork)(nil),       // 1: everpage.v1.RelFork
-	(*Status)(nil),        // 2: everpage.v1.Status
-	(*Position)(nil),      // 3: everpage.v1.Position
-	(*Target)(nil),        // 4: everpage.v1.Target
-	(*Collecting)(nil),    // 5: everpage.v1.Collecting
-	(*NodeHealth)(nil),    // 6: everpage.v1.NodeHealth
-	(*RefusedMount)(nil),  // 7: everpage.v1.RefusedMount
-	(*UnusedSetting)(nil), // 8: everpage.v1.UnusedSetting
-	(*Duty)(nil),          // 9: everpage.v1.Duty
-	(*DutyFailure)(nil),   // 10: everpage.v1.DutyFailure
-	(*ReplicaLoss)(nil),   // 11: everpage.v1.ReplicaLoss
-	(*StoreHealth)(nil),   // 12: everpage.v1.StoreHealth
-	(*BackupStall)(nil),   // 13: everpage.v1.BackupStall
-	(*StoreProblem)(nil),  // 14: everpage.v1.StoreProblem
-	(*SlotHealth)(nil),    // 15: everpage.v1.SlotHealth
-	(*LocalHistory)(nil),  // 16: everpage.v1.LocalHistory
-	(*DiskBudget)(nil),    // 17: everpage.v1.DiskBudget
-	(*PageReads)(nil),     // 18: everpage.v1.PageReads
+	(Reason)(0),           // 1: everpage.v1.Reason
+	(*RelFork)(nil),       // 2: everpage.v1.RelFork
+	(*ErrorReason)(nil),   // 3: everpage.v1.ErrorReason
+	(*Status)(nil),        // 4: everpage.v1.Status
+	(*Position)(nil),      // 5: everpage.v1.Position
+	(*Target)(nil),        // 6: everpage.v1.Target
+	(*Collecting)(nil),    // 7: everpage.v1.Collecting
+	(*NodeHealth)(nil),    // 8: everpage.v1.NodeHealth
+	(*RefusedMount)(nil),  // 9: everpage.v1.RefusedMount
+	(*UnusedSetting)(nil), // 10: everpage.v1.UnusedSetting
+	(*Duty)(nil),          // 11: everpage.v1.Duty
+	(*DutyFailure)(nil),   // 12: everpage.v1.DutyFailure
+	(*ReplicaLoss)(nil),   // 13: everpage.v1.ReplicaLoss
+	(*StoreHealth)(nil),   // 14: everpage.v1.StoreHealth
+	(*BackupStall)(nil),   // 15: everpage.v1.BackupStall
+	(*StoreProblem)(nil),  // 16: everpage.v1.StoreProblem
+	(*SlotHealth)(nil),    // 17: everpage.v1.SlotHealth
+	(*LocalHistory)(nil),  // 18: everpage.v1.LocalHistory
+	(*DiskBudget)(nil),    // 19: everpage.v1.DiskBudget
+	(*PageReads)(nil),     // 20: everpage.v1.PageReads
 }
 var file_everpage_v1_types_proto_depIdxs = []int32{
-	0,  // 0: everpage.v1.Status.code:type_name -> everpage.v1.Code
-	15, // 1: everpage.v1.NodeHealth.slots:type_name -> everpage.v1.SlotHealth
-	12, // 2: everpage.v1.NodeHealth.store:type_name -> everpage.v1.StoreHealth
-	9,  // 3: everpage.v1.NodeHealth.duties:type_name -> everpage.v1.Duty
-	8,  // 4: everpage.v1.NodeHealth.unused_settings:type_name -> everpage.v1.UnusedSetting
-	7,  // 5: everpage.v1.NodeHealth.refused_mounts:type_name -> everpage.v1.RefusedMount
-	10, // 6: everpage.v1.Duty.failure:type_name -> everpage.v1.DutyFailure
-	11, // 7: everpage.v1.DutyFailure.losses:type_name -> everpage.v1.ReplicaLoss
-	13, // 8: everpage.v1.StoreHealth.stalls:type_name -> everpage.v1.BackupStall
-	14, // 9: everpage.v1.StoreHealth.problems:type_name -> everpage.v1.StoreProblem
-	14, // 10: everpage.v1.StoreHealth.exposed_secret:type_name -> everpage.v1.StoreProblem
-	11, // [11:11] is the sub-list for method output_type
-	11, // [11:11] is the sub-list for method input_type
-	11, // [11:11] is the sub-list for extension type_name
-	11, // [11:11] is the sub-list for extension extendee
-	0,  // [0:11] is the sub-list for field type_name
+	1,  // 0: everpage.v1.ErrorReason.reason:type_name -> everpage.v1.Reason
+	0,  // 1: everpage.v1.Status.code:type_name -> everpage.v1.Code
+	1,  // 2: everpage.v1.Status.reason:type_name -> everpage.v1.Reason
+	17, // 3: everpage.v1.NodeHealth.slots:type_name -> everpage.v1.SlotHealth
+	14, // 4: everpage.v1.NodeHealth.store:type_name -> everpage.v1.StoreHealth
+	11, // 5: everpage.v1.NodeHealth.duties:type_name -> everpage.v1.Duty
+	10, // 6: everpage.v1.NodeHealth.unused_settings:type_name -> everpage.v1.UnusedSetting
+	9,  // 7: everpage.v1.NodeHealth.refused_mounts:type_name -> everpage.v1.RefusedMount
+	12, // 8: everpage.v1.Duty.failure:type_name -> everpage.v1.DutyFailure
+	13, // 9: everpage.v1.DutyFailure.losses:type_name -> everpage.v1.ReplicaLoss
+	15, // 10: everpage.v1.StoreHealth.stalls:type_name -> everpage.v1.BackupStall
+	16, // 11: everpage.v1.StoreHealth.problems:type_name -> everpage.v1.StoreProblem
+	16, // 12: everpage.v1.StoreHealth.exposed_secret:type_name -> everpage.v1.StoreProblem
+	13, // [13:13] is the sub-list for method output_type
+	13, // [13:13] is the sub-list for method input_type
+	13, // [13:13] is the sub-list for extension type_name
+	13, // [13:13] is the sub-list for extension extendee
+	0,  // [0:13] is the sub-list for field type_name
 }
 
 func init() { file_everpage_v1_types_proto_init() }
@@ -1698,16 +1824,16 @@ func file_everpage_v1_types_proto_init() {
 	if File_everpage_v1_types_proto != nil {
 		return
 	}
-	file_everpage_v1_types_proto_msgTypes[3].OneofWrappers = []any{}
-	file_everpage_v1_types_proto_msgTypes[5].OneofWrappers = []any{}
-	file_everpage_v1_types_proto_msgTypes[14].OneofWrappers = []any{}
+	file_everpage_v1_types_proto_msgTypes[4].OneofWrappers = []any{}
+	file_everpage_v1_types_proto_msgTypes[6].OneofWrappers = []any{}
+	file_everpage_v1_types_proto_msgTypes[15].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_everpage_v1_types_proto_rawDesc), len(file_everpage_v1_types_proto_rawDesc)),
-			NumEnums:      1,
-			NumMessages:   18,
+			NumEnums:      2,
+			NumMessages:   19,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -1,0 +1,35 @@
+package pageapi
+
+import (
+	"errors"
+	"fmt"
+	"testing"
+
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	pb "everpage/pageapi/pagepb/everpage/v1"
+)
+
+type missingObject struct{ error }
+
+func (missingObject) ObjectMissing() bool { return true }
+
+func TestReasonsCrossTheWire(t *testing.T) {
+	for want, err := range map[Reason]error{
+		ArchiveGap:    Errorf(Unavailable, "unknown: %w", WithReason(ArchiveGap, errors.New("invalid \xff text"))),
+		ObjectMissing: ReportLost(fmt.Errorf("layer: %w", missingObject{errors.New("gone")})),
+		OtherReason:   Errorf(NotFound, "object does not exist"),
+	} {
+		for way, got := range map[string]error{"call": fromGRPC("a:1", validError(toGRPC(err))), "stream": errorOf(statusOf(err))} {
+			if ReasonOf(got) != want || CodeOf(got) != CodeOf(err) {
+				t.Errorf("%q arrives by a %s with %v and %v", err, way, ReasonOf(got), CodeOf(got))
+			}
+		}
+	}
+	for _, older := range []error{fromGRPC("a:1", status.Error(codes.Internal, "text")), errorOf(&pb.Status{Code: Internal})} {
+		if got := ReasonOf(older); got != UnspecifiedReason {
+			t.Errorf("the error of an older node has %v", got)
+		}
+	}
+}
