@@ -84,7 +84,7 @@ func interrupted(err error) aws.Ternary {
 		return aws.TrueTernary
 	}
 	_, status := responseOf(err)
-	if errors.Is(err, errStalled) || status == http.StatusOK && errors.As(err, new(*smithy.DeserializationError)) {
+	if errors.Is(err, errStalled) || (status == http.StatusOK && errors.As(err, new(*smithy.DeserializationError))) {
 		return aws.TrueTernary
 	}
 	return aws.UnknownTernary
