@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-func TestMountGetsFullPageWrites(t *testing.T) {
+func TestOnlyADisposableCopyKeepsFullPageWritesOff(t *testing.T) {
 	const unsafe = "full_page_writes = off\nfsync = off\n"
 	for _, c := range []struct {
 		options     Options
@@ -15,8 +15,9 @@ func TestMountGetsFullPageWrites(t *testing.T) {
 	}{
 		{Options{Mounted: true}, unsafe, "on", true, true},
 		{Options{Mounted: true}, "", "", false, false},
-		{Options{InPlace: true}, unsafe, "off", false, true},
-		{Options{}, unsafe, "off", false, false},
+		{Options{InPlace: true}, unsafe, "on", true, true},
+		{Options{}, unsafe, "on", true, false},
+		{Options{Mounted: true, Disposable: true}, "full_page_writes = off\n", "off", false, false},
 	} {
 		r := newConfReader([]ConfigFile{{Path: autoConf, Content: []byte(c.auto)}})
 		r.load()

@@ -57,7 +57,9 @@ func (b *builder) control(context.Context) error {
 	c.State = pg.DBShutdowned
 	c.Time = b.o.Now.Unix()
 	c.Copy.Timeline, c.Copy.PrevTimeline = b.o.Timeline, parent
-	c.Copy.FullPageWrites = true
+	if !b.o.Disposable { // such a server may keep it off, and logs that only with its next checkpoint
+		c.Copy.FullPageWrites = true
+	}
 	c.Copy.Time = c.Time
 	c.Copy.OldestActiveXID = 0
 	c.Copy.LogicalDecoding = c.Copy.LogicalDecoding && b.o.Inheritance != nil && b.o.Inheritance.LogicalSlots

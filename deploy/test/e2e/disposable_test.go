@@ -95,6 +95,13 @@ func TestStandbysNeedPageImages_Slow(t *testing.T) {
 	refused(t, n, 2, advice, "restore", dir, "--standby")
 	refused(t, n, 2, advice, "clone", "create", "standby", "--standby", "--clones", newCloneHome(t, n).Dir)
 
+	// A successor has made no checkpoint yet.
+	directory := m.awaitHolder(c)
+	n.Must(t, "history", "fail-over")
+	m.awaitView("the nodes follow a successor", func(v *pb.PrimaryView) bool { return v.Followed != "" && v.Followed != directory })
+	m.awaitReadable()
+	refused(t, n, 2, advice, "restore", dir, "--standby")
+
 	url := strings.ReplaceAll(m.url(), "+", "%20")
 	backUp := exec.CommandContext(withPatience(t), filepath.Join(m.bin, "pg_basebackup"), "--dbname", url, "--pgdata", dir, "--checkpoint=fast", "--write-recovery-conf")
 	if out, err := backUp.CombinedOutput(); err != nil {
