@@ -43,8 +43,9 @@ var LoginRefusals = []error{ErrRole, ErrPassword, ErrNoHBA, ErrNoPrivilege}
 
 // LoginRefused reports whether the server has refused a connection for one of the LoginRefusals.
 func LoginRefused(err error) bool {
-	e, ok := errors.AsType[*ConnectError](err)
-	return ok && slices.Contains(LoginRefusals, e.Kind)
+	return slices.ContainsFunc(LoginRefusals, func(kind error) bool {
+		return errors.Is(err, kind) && (kind != ErrNoPrivilege || !errors.Is(err, errNoConnect))
+	})
 }
 
 // ErrLost indicates that an established connection was lost.
