@@ -31,6 +31,8 @@ type replayer struct {
 	// owner is the manager whose redo function, not an image, changed the page last.
 	owner   map[pg.PageKey]wal.Rmgr
 	damaged map[pg.PageKey]error
+	// hinted has the LSNs that hint bits gave pages while full_page_writes was off. PostgreSQL's redo ignores those too.
+	hinted  map[pg.PageKey]pg.LSN
 	invalid map[pg.PageKey]string // references to pages that don't exist, until a truncation or drop explains them
 	extra   map[vmBit]string      // map bits that the primary had cleared before it logged that
 
@@ -60,6 +62,7 @@ func newReplayer(t *testing.T, major pg.Major, base string) *replayer {
 	r := &replayer{
 		t: t, major: major, redoer: redo.Redoer{Major: major},
 		owner: map[pg.PageKey]wal.Rmgr{}, damaged: map[pg.PageKey]error{}, invalid: map[pg.PageKey]string{}, extra: map[vmBit]string{},
+		hinted:   map[pg.PageKey]pg.LSN{},
 		compared: map[string]int{}, initial: map[pg.Oid]bool{},
 	}
 	r.pages, r.sizes = loadRelations(t, base)
@@ -161,6 +164,9 @@ func (r *replayer) record(rec *wal.Record) {
 	}
 	if _, err := r.state.Redo(rec); err != nil {
 		r.t.Fatal(err)
+	}
+	if redo.IsHintImage(rec) && !rec.Blocks[0].HasImage {
+		r.hinted[rec.Blocks[0].PageKey] = rec.End
 	}
 	for _, spc := range ch.DropSpaces {
 		r.drop(func(f pg.RelFork) bool { return f.Spc == spc })
@@ -394,7 +400,7 @@ func (r *replayer) compareFinal(dir string) (compared int) {
 				r.mismatch("%s at the end differs from the primary's", key)
 			}
 			// The masks hide these, but only records change them.
-			if theirs := pages[key]; page.LSN() != theirs.LSN() || (page.Flags()^theirs.Flags())&pg.PageAllVisible != 0 {
+			if theirs := pages[key]; max(page.LSN(), r.hinted[key]) != theirs.LSN() || (page.Flags()^theirs.Flags())&pg.PageAllVisible != 0 {
 				r.mismatch("%s at the end: LSN %s, flags %d, the primary has %s, %d", key, page.LSN(), page.Flags(), theirs.LSN(), theirs.Flags())
 			}
 			compared++
