@@ -6,12 +6,14 @@ import (
 )
 
 const (
-	// walHeadroom is the share of the limit above the ceiling for pages, at which WAL is slowest.
-	walHeadroom = 7
+	// walSlowestAt is the share of the limit from which on WAL is slowest.
+	walSlowestAt = fullAbove + 7
 	// walPacedFor is the time for which the room up to there lasts at the highest speed that is admitted.
 	walPacedFor = 2 * time.Second
-	// longestSegmentDelay lets commits and checkpoints go on, without which no space is freed.
+	// These let commits and checkpoints go on, without which no space is freed. The excess may also last, as with an
+	// abandoned slot.
 	longestSegmentDelay = time.Second
+	leastWALPerSecond   = 8 << 20
 )
 
 // walPacer limits how fast a primary begins WAL segments. The kernel buffers the pages of a disposable mount, so that
@@ -33,8 +35,7 @@ func (p *walPacer) admit(cancel <-chan struct{}, segment segmentName) {
 	b := p.budget
 	b.active.Store(true)
 	b.delay(cancel, func(time.Duration) bool {
-		room := b.throttle.ceiling() - b.used() // the ceiling may be too high to add to
-		isEarly := room < b.limit.Load() && time.Since(previous) < segmentInterval(b.segmentSize.Load(), room+b.share(walHeadroom))
+		isEarly := time.Since(previous) < segmentInterval(b.segmentSize.Load(), b.share(walSlowestAt)-b.used())
 		if isEarly {
 			signal(b.pressure)
 		}
@@ -58,8 +59,6 @@ func (p *walPacer) begin(segment segmentName) (previous time.Time, isNew bool) {
 
 // segmentInterval returns the least time between two segments while there is room for so many bytes.
 func segmentInterval(segmentSize, room int64) time.Duration {
-	if room <= 0 {
-		return longestSegmentDelay
-	}
-	return min(time.Duration(float64(walPacedFor)*float64(segmentSize)/float64(room)), longestSegmentDelay)
+	perSecond := max(float64(room)/walPacedFor.Seconds(), leastWALPerSecond)
+	return min(time.Duration(float64(segmentSize)/perSecond*float64(time.Second)), longestSegmentDelay)
 }

@@ -36,7 +36,9 @@ func TestWALIsPacedByTheRoomThatIsLeft(t *testing.T) {
 		wantDelay("beyond the limit", open(1), time.Second, time.Second)
 		time.Sleep(time.Second)
 		wantDelay("a slow writer", open(1), 0, 0)
-		b.throttle.suspend()
-		wantDelay("while eviction cannot help", open(1), 0, 0)
+		b.throttle.resume(b.used())
+		wantDelay("while slots retain the WAL", open(1), time.Second, time.Second)
+		b.segmentSize.Store(1 << 20)
+		wantDelay("small segments", open(1), 125*time.Millisecond, 135*time.Millisecond)
 	})
 }
