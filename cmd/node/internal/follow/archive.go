@@ -286,8 +286,16 @@ type holdKeeper struct {
 	retryAt time.Time
 }
 
-// advance lets the primary remove the WAL before end. After a failure it does not connect for holdRetry, so that an
-// unreachable primary does not delay archiving.
+// holdPause returns for how long no attempt follows one that has failed, so that a silent primary does not delay archiving.
+// One that is restarting refuses at once, and retains WAL until the next attempt.
+func holdPause(err error, took time.Duration) time.Duration {
+	if stream.Passing(err) {
+		return min(10*took, holdRetry)
+	}
+	return holdRetry
+}
+
+// advance lets the primary remove the WAL before end, unless the last failure is too recent.
 func (k *holdKeeper) advance(ctx context.Context, end pg.LSN) error {
 	k.mu.Lock() // end must be recorded even if ctx is done; holdTimeout limits the wait
 	defer k.mu.Unlock()
@@ -297,9 +305,10 @@ func (k *holdKeeper) advance(ctx context.Context, end pg.LSN) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, holdTimeout)
 	defer cancel()
+	began := time.Now()
 	err := k.move(ctx, k.end)
 	if err != nil {
-		k.retryAt = time.Now().Add(holdRetry)
+		k.retryAt = time.Now().Add(holdPause(err, time.Since(began)))
 		k.failure.Store(&err)
 	} else {
 		k.failure.Store(nil)
