@@ -25,7 +25,8 @@ but cannot delete its history or its backup. A source that does not exist is cre
   everpage cert token billing-db --source billing > token`,
 		Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			req := &pb.MakePrimaryTokenRequest{Name: args[0], Source: cmp.Or(source, pageapi.DefaultSource)}
+			_, exported, _ := fromEnv("source")
+			req := &pb.MakePrimaryTokenRequest{Name: args[0], Source: cmp.Or(source, exported, pageapi.DefaultSource)}
 			return g.withAdmin(cmd.Context(), func(ctx context.Context, admin pb.AdminServiceClient) error {
 				t, err := admin.MakePrimaryToken(ctx, req)
 				if err != nil {

@@ -42,9 +42,10 @@ func newPrimary(g *globals) *cobra.Command {
 		Use:   "primary DIR --disk SIZE --advertise HOST:PORT [-- OPTION...]",
 		Short: "Run a database on the nodes' pages, or stand by to take it over",
 		Long: `Run a stock PostgreSQL primary whose pages are on the nodes, in the foreground. DIR is a cache that
-is kept within --disk (96MB or more), however large the database is. The same command on another
-machine is a spare: it waits with an empty directory, and takes over when the primary stops or its
-machine falls silent. Commits wait for a majority of the nodes, so no confirmed commit is lost.
+is kept within --disk (96MB or more), however large the database is; only temporary files, unlogged
+tables and WAL that slots retain can exceed that. The same command on another machine is a spare:
+it waits with an empty directory, and takes over when the primary stops or its machine falls
+silent. Commits wait for a majority of the nodes, so no confirmed commit is lost.
 
 With --create, a source without a database gets an empty one. The role postgres gets the password of
 --password-file, or else a new one in DIR/password. An existing primary is succeeded only after

@@ -290,6 +290,16 @@ func TestCreationIsGuarded_Slow(t *testing.T) {
 	}
 }
 
+func TestTokenIsForTheExportedSource(t *testing.T) {
+	t.Parallel()
+	n := newManaged(t, 1).node()
+	cmd := exec.CommandContext(withPatience(t), everpage, "--server", n.Address(), "cert", "token", "app-machines")
+	cmd.Env = append(os.Environ(), "EVERPAGE_SOURCE=app")
+	cmd.Stderr = t.Output()
+	noError(t, cmd.Run())
+	shows(t, n, 0, "cert list", "^app-machines .* app *$")
+}
+
 func TestTokenRunsOnlyAPrimary_Slow(t *testing.T) {
 	t.Parallel()
 	m := newManaged(t, 1)
