@@ -28,7 +28,7 @@ var trueFaults = map[string][]string{
 	"reference/failover":    {notStreaming, "no longer needed"},
 	"reference/replicas":    {notStreaming},
 	"lost-primary":          {notStreaming, "a take-over is pending", "no longer needed"},
-	"small-primary":         {newBackup, notStreaming, "a take-over is pending"},
+	"small-primary":         {detached, newBackup, notStreaming, "a take-over is pending"},
 	"reference/small-disks": {notStreaming, "a take-over is pending", "no longer needed", newBackup},
 	"upgrading":             {nodeDown, notStreaming, "no longer needed"},
 	"troubleshooting":       {nodeDown, notStreaming, "no longer needed", newBackup},
