@@ -6,13 +6,14 @@ import (
 )
 
 const (
-	// walSlowestAt is the share of the limit from which on WAL is slowest.
-	walSlowestAt = fullAbove + 7
+	// walSlowestAt is the share of the limit from which on WAL is slowest. It lies below the share at which pages are
+	// slowed down, because that prolongs the checkpoint which would free WAL.
+	walSlowestAt = behindAbove
 	// walPacedFor is the time for which the room up to there lasts at the highest speed that is admitted.
-	walPacedFor = 2 * time.Second
+	walPacedFor = 3 * time.Second
 	// These let commits and checkpoints go on, without which no space is freed. The excess may also last, as with an
 	// abandoned slot.
-	longestSegmentDelay = time.Second
+	longestSegmentDelay = 2 * time.Second
 	leastWALPerSecond   = 8 << 20
 )
 
