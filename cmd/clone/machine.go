@@ -50,7 +50,7 @@ func Lacks(ctx context.Context) (list []Lack) {
 			Remedy: "export EVERPAGE_ALLOW_NO_SANDBOX=true, or " + allowNamespaces,
 		})
 	}
-	if err := canMount(); err != nil {
+	if err := CanMount(); err != nil {
 		list = append(list, Lack{
 			Name:   "fuse",
 			Effect: "clones and branches first copy all databases here, and undo the tables that it needs, which takes time and disk space",
@@ -64,8 +64,8 @@ func Lacks(ctx context.Context) (list []Lack) {
 const allowNamespaces = "allow namespaces: give a container the capabilities SYS_ADMIN and NET_ADMIN, " +
 	"or on Ubuntu load the AppArmor profile that docs/reference/containers.md describes"
 
-// canMount returns why this process cannot mount file systems, or nil.
-func canMount() error {
+// CanMount returns why this process cannot mount file systems, or nil.
+func CanMount() error {
 	f, err := os.OpenFile("/dev/fuse", os.O_RDWR, 0) // fusermount3 opens it with the rights of its user, too
 	if err != nil {
 		return fmt.Errorf("FUSE is not available: %w", err)

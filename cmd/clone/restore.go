@@ -57,7 +57,7 @@ type Restore struct {
 
 // CheckRestore fails if a new restore cannot be mounted at a directory that ClearEmptied has accepted.
 func (c *Client) CheckRestore(dir string) error {
-	if err := canMount(); err != nil {
+	if err := CanMount(); err != nil {
 		return fmt.Errorf("cannot mount on this machine: %w; without --mount, all pages are copied first", err)
 	}
 	if err := datadir.CheckEmpty(dir); err != nil {

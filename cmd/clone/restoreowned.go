@@ -64,7 +64,7 @@ func (c *Client) Abandon(ctx context.Context, dir string) error {
 
 // CheckMounting fails if this machine cannot mount.
 func (c *Client) CheckMounting() error {
-	if err := canMount(); err != nil {
+	if err := CanMount(); err != nil {
 		return fmt.Errorf("cannot mount on this machine: %w", err)
 	}
 	return nil

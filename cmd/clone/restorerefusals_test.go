@@ -13,7 +13,7 @@ import (
 )
 
 func TestLeftoverOverlayIsNotReused(t *testing.T) {
-	if err := canMount(); err != nil {
+	if err := CanMount(); err != nil {
 		t.Skip(err)
 	}
 	client := &Client{home: Home(t.TempDir())}

@@ -156,7 +156,7 @@ func (s *Supervisor) handler(life context.Context) http.Handler {
 		})
 	}
 	handle("GET /protocol", func(context.Context, *http.Request) ([]State, error) { return nil, nil })
-	handle("GET /features/"+string(mounting), func(context.Context, *http.Request) ([]State, error) { return nil, canMount() })
+	handle("GET /features/"+string(mounting), func(context.Context, *http.Request) ([]State, error) { return nil, CanMount() })
 	handle("GET /features/"+string(isolating), func(ctx context.Context, _ *http.Request) ([]State, error) { return nil, canIsolate(ctx) })
 	handle("GET /clones", func(context.Context, *http.Request) ([]State, error) { return s.list(life) })
 	for _, v := range []verb{start, stop, hydrate, keep, allow, remove, unmount, abandon, salvage} {

@@ -1,6 +1,6 @@
-// Command demo shows Everpage's main job on a PostgreSQL 15 of its own: an UPDATE without WHERE, good work after it,
-// and then changes and undo. It fails unless the database ends up equal to one that had the good work only. It installs
-// what it needs and leaves nothing running.
+// Command demo shows Everpage's main job on a PostgreSQL 15 of its own: a database that lives on three nodes outlasts the
+// loss of a node and of its machine, and an accident is undone. It fails if a confirmed commit is lost, or unless the
+// orders end up equal to ones that had the good work only. It installs what it needs and leaves nothing running.
 package main
 
 import (
@@ -8,6 +8,7 @@ import (
 	"flag"
 	"fmt"
 	"os"
+	"os/exec"
 	"os/signal"
 	"path/filepath"
 	"slices"
@@ -15,9 +16,12 @@ import (
 	"syscall"
 	"time"
 
+	"everpage/cmd/clone"
 	"everpage/deploy/test/nodetest"
 	"everpage/deploy/test/pgtest"
+	"everpage/deploy/test/primarytest"
 	"everpage/wal/pg"
+	"everpage/wal/retry"
 )
 
 func main() {
@@ -28,32 +32,46 @@ func main() {
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Minute)
 	defer cancel()
 	began := time.Now()
-	d := &demo{ctx: ctx, binary: *binary}
+	d := &demo{ctx: ctx, binary: *binary, noMount: clone.CanMount()}
 	err := d.run()
 	d.cleanUp()
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "demo:", err)
 		os.Exit(1)
 	}
-	fmt.Printf("\nThe demo took %.0f s, and has removed its servers and files. Continue with docs/production.md.\n",
+	fmt.Printf("\nThe demo took %.0f s, and has removed its servers and files. \"make cluster\" leaves such a database to play with.\n",
 		time.Since(began).Seconds())
 }
 
 type demo struct {
 	ctx     context.Context
 	binary  string
+	noMount error // why this machine cannot run "everpage primary"
 	cleanup []func() error
 
-	primary *pgtest.Server
+	dir     string
+	pgBin   string
 	cluster *nodetest.Cluster
+	copies  []*primarytest.Copy // the holder and its spare
+	url     string              // of the database
+	load    *load
+
+	pageLSN pg.LSN // at which a page was read
+	page    string // as it was printed
+	owner   string // the node that has answered
 	xid     string // of the accident
 }
 
 func (d *demo) run() error {
 	for i, step := range story {
 		fmt.Printf("\n\033[1m%d. %s\033[0m\n", i+1, step.title)
+		run := step.run
+		if step.withoutMount != nil && d.noMount != nil {
+			fmt.Printf("  This step is left out: %v.\n", d.noMount)
+			run = step.withoutMount
+		}
 		began := time.Now()
-		if err := step.run(d); err != nil {
+		if err := run(d); err != nil {
 			return err
 		}
 		fmt.Printf("  [%.1f s]\n", time.Since(began).Seconds())
@@ -69,51 +87,33 @@ func (d *demo) cleanUp() {
 	}
 }
 
-// startServers starts the primary, a node and the supervisor of its clones.
-func (d *demo) startServers() error {
-	binary, err := filepath.Abs(d.binary)
-	if err != nil {
-		return err
+// eventually repeats a step until it succeeds, for up to a minute.
+func (d *demo) eventually(step func() error) error {
+	ctx, cancel := context.WithTimeout(d.ctx, time.Minute)
+	defer cancel()
+	for {
+		err := step()
+		if err == nil || retry.Sleep(ctx, 100*time.Millisecond) != nil {
+			return err
+		}
 	}
-	dir, err := os.MkdirTemp("", "everpage-demo-")
-	if err != nil {
-		return err
-	}
-	d.cleanup = append(d.cleanup, func() error { return os.RemoveAll(dir) })
-	if err := os.Chmod(dir, 0o755); err != nil { // the server runs as another user
-		return err
-	}
-	if d.primary, err = pgtest.Start(d.ctx, pgtest.Config{Major: 15}); err != nil {
-		return err
-	}
-	d.cleanup = append(d.cleanup, d.primary.Close)
-	if d.cluster, err = nodetest.StartCluster(d.ctx, 1, nodetest.Config{Binary: binary, Data: dir}, nil); err != nil {
-		return err
-	}
-	d.cleanup = append(d.cleanup, d.cluster.Close)
-	clones, err := nodetest.StartClones(d.cluster.Nodes[0])
-	if err != nil {
-		return err
-	}
-	d.cleanup = append(d.cleanup, clones.Close)
-	// With these in the environment, the commands look as they do on a machine with the default settings.
-	if err := os.Setenv("EVERPAGE_SERVER", d.cluster.Addresses()); err != nil {
-		return err
-	}
-	// The demo's own database is harmless, so it also runs in a container that cannot create the sandbox.
-	if err := os.Setenv("EVERPAGE_ALLOW_NO_SANDBOX", "true"); err != nil {
-		return err
-	}
-	return os.Setenv("EVERPAGE_CLONES", clones.Dir)
 }
 
-// catchUp waits until the node has all that the primary has written.
-func (d *demo) catchUp() error {
-	text, err := d.primary.CurrentLSN(d.ctx)
+// query runs statements without printing them, and returns the first value.
+func (d *demo) query(sql string) (string, error) { return pgtest.Query(d.ctx, d.url, sql) }
+
+// flushedLSN returns a position after all that was committed so far.
+func (d *demo) flushedLSN() (pg.LSN, error) {
+	text, err := d.query("SELECT pg_current_wal_flush_lsn()")
 	if err != nil {
-		return err
+		return 0, err
 	}
-	lsn, err := pg.ParseLSN(text)
+	return pg.ParseLSN(text)
+}
+
+// catchUp waits until the nodes can read all that the primary has written.
+func (d *demo) catchUp() error {
+	lsn, err := d.flushedLSN()
 	if err != nil {
 		return err
 	}
@@ -121,28 +121,47 @@ func (d *demo) catchUp() error {
 }
 
 // everpage runs a command that must exit with the given code, and prints it with its output.
-func (d *demo) everpage(code int, args ...string) (stdout string, err error) {
+func (d *demo) everpage(code int, args ...string) (nodetest.Result, error) {
+	d.printCommand(args...)
+	r, err := d.quietly(code, args...)
+	if err == nil {
+		printOutput(r.Stdout + r.Stderr)
+	}
+	return r, err
+}
+
+// quietly is everpage without the printing.
+func (d *demo) quietly(code int, args ...string) (nodetest.Result, error) {
+	var out, messages strings.Builder
+	cmd := exec.CommandContext(d.ctx, d.binary, args...)
+	cmd.Stdout, cmd.Stderr = &out, &messages
+	err := cmd.Run()
+	if cmd.ProcessState == nil {
+		return nodetest.Result{}, err
+	}
+	r := nodetest.Result{Stdout: out.String(), Stderr: messages.String(), Code: cmd.ProcessState.ExitCode()}
+	if r.Code != code {
+		return r, fmt.Errorf("everpage %s: exit code %d, want %d\n%s%s", args[0], r.Code, code, r.Stdout, r.Stderr)
+	}
+	return r, nil
+}
+
+func (d *demo) printCommand(args ...string) {
 	line := "everpage"
 	for _, arg := range args {
-		if strings.ContainsAny(arg, " ?&") {
-			arg = "'" + arg + "'"
+		if arg == d.url {
+			arg = `"$URL"`
 		}
 		line += " " + arg
 	}
 	fmt.Println("  $", line)
-	r := d.cluster.Nodes[0].Run(d.ctx, args...)
-	printOutput(r.Stdout + r.Stderr)
-	if r.Code != code {
-		return "", fmt.Errorf("%s: exit code %d, want %d", line, r.Code, code)
-	}
-	return r.Stdout, nil
 }
 
-// psql runs a statement in the database shop, and prints it with its output.
+// psql runs a statement, and prints it with its output.
 func (d *demo) psql(statement string) error {
-	fmt.Printf("  $ psql shop -c \"%s\"\n", statement)
-	out, err := d.primary.Client(d.ctx, "psql", "-X", "shop", "-c", statement)
-	printOutput(out)
+	fmt.Printf("  $ psql \"$URL\" -c \"%s\"\n", statement)
+	out, err := exec.CommandContext(d.ctx, filepath.Join(d.pgBin, "psql"), "-X", d.url, "-c", statement).CombinedOutput()
+	printOutput(string(out))
 	return err
 }
 

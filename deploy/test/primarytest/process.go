@@ -110,8 +110,9 @@ func (p *Process) Freeze() (thaw func()) {
 
 func (p *Process) freeze() (pids []int) {
 	p.Signal(syscall.SIGSTOP)
-	for range 2 { // a process may have been forked meanwhile
-		pids = append([]int{p.cmd.Process.Pid}, p.Processes("")...)
+	pids = []int{p.cmd.Process.Pid}
+	for range 2 { // a process may have been forked meanwhile, or have lost its parent
+		pids = append(pids, p.Processes("")...)
 		signalAll(pids, syscall.SIGSTOP)
 	}
 	return pids
