@@ -17,11 +17,12 @@ usage: $0 COMMAND
   kill NODE      kill node1, node2 or node3 with SIGKILL
   restart NODE   start that node again, after stopping it if it is running
   stop           stop everything, and delete its data and logs
+  stop --keep    stop everything; "start" then continues with the same database
 
   EVERPAGE                  the program (default: bin/everpage of this checkout, or else the installed one)
   EVERPAGE_CLUSTER_DIR      the directory for data and logs (default: /tmp/everpage-cluster)
   EVERPAGE_CLUSTER_PGPORT   the primary's port (default: 5439 if it is free)
-  EVERPAGE_CLUSTER_SCALE    pgbench's scale (default: 5)
+  EVERPAGE_CLUSTER_SCALE    pgbench's scale (default: 5; with --disk, 40, which is about 600 MB)
 
 PostgreSQL 14 or later must be installed. The script uses the initdb in PATH, or else the newest packaged server.
 END
@@ -30,7 +31,7 @@ END
 checkout=$(cd "$(dirname "$0")/.." && pwd)
 dir=$(realpath -m "${EVERPAGE_CLUSTER_DIR:-/tmp/everpage-cluster}")
 pgport=${EVERPAGE_CLUSTER_PGPORT:-}
-scale=${EVERPAGE_CLUSTER_SCALE:-5}
+scale=${EVERPAGE_CLUSTER_SCALE:-}
 nodes=(node1 node2 node3)
 shards=64
 replicas=2
@@ -192,7 +193,11 @@ END
 }
 
 start_pgbench() { background pgbench "$bin/pgbench" -n -c 2 -R 50 -T 86400 -P 60 -D "cluster=$dir/" "$(url)"; }
-load_tables() { "$bin/pgbench" -i -q -s "$scale" "$(url)" >"$dir/pgbench.log" 2>&1; }
+load_tables() { "$bin/pgbench" -i -q -s "${scale:-$1}" "$(url)" >"$dir/pgbench.log" 2>&1; }
+start_plain_primary() {
+	background primary "${as_account[@]}" "$bin/postgres" -D "$dir/primary"
+	await primary "the primary" sql 'SELECT 1'
+}
 
 # A database on the nodes. Its two copies are the processes primary and primary2; either may be the spare.
 
@@ -247,6 +252,13 @@ remove_mounts() {
 }
 
 start_node() {
+	launch_node "$1"
+	await_node "$1"
+}
+
+await_node() { await "$1" "$1 to respond" "$everpage" --server "$(address "$1")" --timeout 2s node list; }
+
+launch_node() {
 	local node=$1 role=(--join "$(address node1)")
 	if [ "$node" = node1 ]; then
 		role=(--shards "$shards" --replicas "$replicas")
@@ -257,7 +269,6 @@ start_node() {
 	background "$node" "$everpage" serve --data "$dir/$node" --node "$node" --zone "${node/node/zone}" "${role[@]}" \
 		--listen "$(address "$node")" --raft "$(address "$node-raft")" --gossip "$(address "$node-gossip")" \
 		--http "$(address "$node-http")"
-	await "$node" "$node to respond" "$everpage" --server "$(address "$node")" --timeout 2s node list
 }
 
 console_link() { "$everpage" console --link --console-listen "$(address console)"; }
@@ -308,14 +319,43 @@ make_synchronous() {
 	sql 'SELECT pg_reload_conf()' >/dev/null
 }
 
+# resume starts what "stop --keep" has stopped.
+resume() {
+	local name number
+	[ -z "$1" ] || [ "$1" = "$(cat "$dir/limit")" ] || fail "the cluster in $dir was made with another --disk; continue it with \"$0 start\", or delete it with: $0 stop"
+	while read -r name number; do
+		! port_in_use "$number" || fail "port $number of $name is in use"
+	done <"$dir/ports"
+	use_postgres "$(cat "$dir/programs")"
+	say "The cluster in $dir"
+	for name in "${nodes[@]}"; do
+		launch_node "$name"
+	done
+	for name in "${nodes[@]}"; do
+		await_node "$name"
+	done
+	if has_limit; then
+		start_copy primary
+		start_copy primary2
+		await primary "the database" sql 'SELECT 1'
+	else
+		start_plain_primary
+	fi
+	introduce
+}
+
 start() {
-	local limit=${1:-} name lsn programs preferred=5430
+	local limit=${1:-} name programs preferred=5430
 	command -v "$everpage" >/dev/null || fail "$everpage was not found: run make build"
 	if exists; then
 		for name in primary primary2 "${nodes[@]}" console; do
 			! alive "$name" || fail "a cluster is already running in $dir; stop it with: $0 stop"
 		done
 		remove_mounts
+		if [ -e "$dir/kept" ]; then
+			resume "$limit"
+			return
+		fi
 		rm -rf "$dir" # left behind by a reboot
 	fi
 	if [ -n "$pgport" ] && port_in_use "$pgport"; then
@@ -348,19 +388,24 @@ start() {
 		take_port primary2
 		say "A database on the nodes, with a disk of $limit, a spare, and pgbench's tables"
 		create_database
-		load_tables
+		load_tables 40
 		quietly backup now
 		quietly verify
 	else
 		say "A PostgreSQL primary from $bin on port $(port primary), with pgbench's tables"
 		create_primary
-		background primary "${as_account[@]}" "$bin/postgres" -D "$dir/primary"
-		await primary "the primary" sql 'SELECT 1'
-		load_tables
+		start_plain_primary
+		load_tables 5
 		quietly attach "$(url)" --wait
 		make_synchronous
 	fi
 	quietly retention set 1d --yes
+	introduce
+}
+
+# introduce starts the load and the console, and says what to try.
+introduce() {
+	local lsn
 	await node1 "the replicas of all shards" replicated
 	client node list
 
@@ -377,7 +422,7 @@ start() {
 	trap - EXIT
 	cat <<END
 
-Connect to the database:
+Connect to the database, which has $(sql 'SELECT pg_size_pretty(pg_database_size(current_database()))')$(! has_limit || echo ", on a disk of $(cat "$dir/limit")"):
   psql '$(url)'
 Kill the node that answered, and read the page again:
   $0 kill NODE
@@ -385,7 +430,7 @@ Kill the node that answered, and read the page again:
   $0 restart NODE
 For a new link to the console:
   $0 console
-When you have finished:
+When you have finished (--keep keeps the database for the next start):
   $0 stop
 END
 }
@@ -404,17 +449,23 @@ status() {
 }
 
 stop() {
-	local name
 	if ! exists; then
 		echo "there is no cluster in $dir"
 		return
 	fi
+	stop_processes
+	rm -rf "$dir"
+	echo "stopped the cluster, and deleted $dir"
+}
+
+stop_processes() {
+	local name
 	terminate console TERM
 	remove_clones
 	terminate pgbench TERM
-	if has_limit; then # a server that waits for a page cannot exit
-		for name in "${nodes[@]}"; do
-			alive "$name" || (start_node "$name") || true
+	if has_limit; then
+		for name in "${nodes[@]}"; do # a server that waits for a page cannot exit
+			alive "$name" || ! { alive primary || alive primary2; } || (start_node "$name") || true
 		done
 		for name in primary primary2; do
 			! has_role spare "$name" >/dev/null 2>&1 || terminate "$name" TERM # first, so that it does not take over
@@ -428,13 +479,17 @@ stop() {
 	for name in "${nodes[@]}"; do
 		terminate "$name" TERM
 	done
-	rm -rf "$dir"
-	echo "stopped the cluster, and deleted $dir"
 }
 
 case $* in
 start | stop)
 	"$1"
+	;;
+"stop --keep")
+	require_cluster
+	touch "$dir/kept"
+	stop_processes
+	echo "stopped the cluster; continue it with: $0 start"
 	;;
 "start --disk "?*)
 	start "${*:3}"

@@ -87,6 +87,8 @@ func TestLocalCluster_Slow(t *testing.T) {
 		}
 		r.must("node1#", "deploy/local-cluster.sh restart "+node)
 	}
+	r.must("node1#", "deploy/local-cluster.sh stop --keep && deploy/local-cluster.sh start")
+	r.must("node1#", get+" --format raw | cmp - first")
 	r.must("node1#", "deploy/local-cluster.sh stop; test ! -e /tmp/everpage-cluster")
 	if out, err := r.run("node1#", "pgrep -af '/tmp/[e]verpage-cluster'"); err == nil {
 		t.Errorf("processes are left:\n%s", out)
