@@ -23,9 +23,16 @@ PUBLISH_CHAOS := -results deploy/test/chaos/results.json -page docs/internals/ch
 # The limit for the tests of one package.
 TEST_TIMEOUT := 45m
 
-# run_tests logs to out/TARGET.log, and repeats the failures at the end. Go's cache of results is off, because it does not
-# know of the binary that tests build. deploy/test/e2e takes longest, so it comes first.
-run_tests = mkdir -p out; set -o pipefail; $(GO) test -vet=off -ldflags=-s -count=1 -timeout $(TEST_TIMEOUT) $(or $(PKG),./deploy/test/e2e) $(1) 2>&1 | tee out/$@.log || \
+# Go's cache of results does not know of the binary that tests build, so it is off unless a package needs none.
+# deploy/test/e2e takes longest, so it comes first.
+GO_TEST = $(GO) test -vet=off -ldflags=-s -timeout $(TEST_TIMEOUT)
+FAST_ONLY := -skip '_Slow$$|^TestSeeds$$'
+run_tests = $(call logged,$(GO_TEST) -count=1 $(or $(PKG),./deploy/test/e2e) $(1))
+run_with_cache = $(call logged,{ $(GO_TEST) $$(deploy/test/packages.sh libraries) $(FAST_ONLY); failed=$$?; \
+	$(GO_TEST) -count=1 ./deploy/test/e2e $$(deploy/test/packages.sh programs) $(FAST_ONLY) && [ $$failed = 0 ]; })
+
+# logged logs to out/TARGET.log, and repeats the failures at the end.
+logged = mkdir -p out; set -o pipefail; $(1) 2>&1 | tee out/$@.log || \
 	{ printf '\nFailed, with the whole output in out/$@.log:\n'; grep -E '^ *(--- FAIL|panic:|[a-z0-9_]+_test\.go:[0-9]+:)|^FAIL\s+everpage' out/$@.log | cut -c1-300; exit 1; }
 
 ifeq ($(origin prefix),command line)
@@ -41,6 +48,7 @@ PARTS :=
 
 # Random tests have fixed seeds, except in these targets.
 long sim release-check: export EVERPAGE_TEST_SEED ?= new
+release-check: export EVERPAGE_TEST_UNCACHED = 1
 
 .DEFAULT_GOAL := build
 
@@ -65,7 +73,7 @@ install: $(BIN) ## install the program, manual, completions and systemd units be
 	@BINARY=$(BIN) deploy/package/install.sh install
 
 .PHONY: demo
-demo: $(BIN) ## the main job in under a minute: an UPDATE without WHERE, good work after it, then changes and undo
+demo: $(BIN) ## the main job in about a minute: a database on three nodes outlasts a node and its machine, and an accident is undone
 	@$(GO) run ./deploy/demo --binary $(BIN)
 
 # Each package's tests are a binary of their own. It is linked sooner without debug information.
@@ -77,7 +85,7 @@ quick: ## the tests that need neither servers, network nor root: after each chan
 .PHONY: test
 test: export EVERPAGE_TEST_BINARY = $(if $(PKG),,$(abspath $(BIN)))
 test: $(if $(PKG),,requirements build) servers ## every package, every command against a real server, and redo on all majors. PKG=./DIR and RUN=PATTERN select
-	@$(call run_tests,$(or $(PKG),./...) $(if $(RUN),-run '$(RUN)',-skip '_Slow$$|^TestSeeds$$'))
+	@$(if $(PKG)$(RUN)$(EVERPAGE_TEST_UNCACHED),$(call run_tests,$(or $(PKG),./...) $(if $(RUN),-run '$(RUN)',$(FAST_ONLY))),$(run_with_cache))
 
 .PHONY: test-slow
 test-slow: TEST_TIMEOUT := 6h
@@ -106,9 +114,9 @@ long: $(if $(SUITE),servers) ## run the long tests of SUITE=NAME, with the flags
 	@$(RUN_LONG) -suite '$(SUITE)' -- $(ARGS)
 
 .PHONY: cluster
-cluster: build ## three nodes, a primary and pgbench on loopback; see deploy/local-cluster.sh help
+cluster: build ## three nodes, a database of twice its disk, a spare and pgbench on loopback; see deploy/local-cluster.sh help
 	@deploy/postgres/fetch.sh 15 >/dev/null
-	@deploy/local-cluster.sh start
+	@deploy/local-cluster.sh start --disk 256MB
 
 ##@ More tests
 
