@@ -78,7 +78,7 @@ func TestConsoleOfLocalCluster(t *testing.T) {
 	link := regexp.MustCompile(`http://\S+`).FindString(cluster.run("console"))
 	b.do(chromedp.Navigate(link))
 	b.shows("h1", "History is intact")
-	b.shows(".card.primary", "cluster/primary", "% local", "of 256 MB")
+	b.shows(".card.primary", "cluster/primary", "MB on a disk of 256 MB")
 	b.shows(".card.server", "Spare", "ready", "primary2")
 	b.until(`document.querySelectorAll('.shard-map button').length === 64 && document.querySelectorAll('.shard-map .replica.full').length === 128`)
 	after := func(command string, condition string) {

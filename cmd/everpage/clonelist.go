@@ -93,6 +93,8 @@ func printClones(w io.Writer, list []clone.State) error {
 			kept = "lost"
 		} else if !c.Complete && c.MountID != "" {
 			kept = "no expiry"
+		} else if !c.Complete && c.Lease.Expires.IsZero() {
+			kept = "no lease"
 		} else if !c.Complete {
 			kept = c.Lease.Expires.Local().Format("2006-01-02 15:04") + " (" + leaseKeeps(c.Lease.Moment) + ")"
 		}

@@ -112,9 +112,9 @@ func (g *globals) newRoot() *cobra.Command {
 	root := &cobra.Command{
 		Use:   "everpage",
 		Short: "Every page of your PostgreSQL, at every LSN",
-		Long: `A DELETE without its WHERE, a dropped table, a bad migration: Everpage finds the transaction and
-brings the data back, and keeps the work done since. It records every version of every page of an
-unmodified PostgreSQL ` + pg.MajorRange() + `, so it also makes branches, clones and restores as of any time.
+		Long: `Everpage is a page server for unmodified PostgreSQL ` + pg.MajorRange() + `. A database lives on its nodes, needs
+only a small disk, and fails over by itself. The nodes keep every version of every page, so they also
+undo accidents, make branches of any moment, and keep a backup. For those, a primary can stay as it is.
 
 Nodes and restores require Linux. So does all that starts a server, such as undo, diff, rescue,
 import, branches and clones; it also needs the primary's major version of PostgreSQL. The other
@@ -122,13 +122,13 @@ commands run on macOS too.
 
 To try Everpage without root, let clones run under the node's account:
 export EVERPAGE_ALLOW_NODE_ACCOUNT=true`,
-		Example: `  # Before the accident: start a node, then attach the primary from another terminal
-  everpage serve --data everpage-data --sql 127.0.0.1:5433
+		Example: `  # Start a node. Then run a new database on it, or attach a primary that you have
+  everpage serve --data everpage-data --store file:///srv/backup --sql 127.0.0.1:5433
+  everpage primary /srv/db --disk 1GB --create --advertise 127.0.0.1:5432
   everpage attach 'postgresql://replicator@db.example/postgres' --wait
 
-  # After it: find the transaction, rehearse its undo, and apply that
+  # After an accident: find the transaction, and undo it
   everpage changes
-  everpage undo 4711
   everpage undo 4711 --into 'host=db.example user=postgres dbname=shop' --apply
 
   # Work on a writable copy

@@ -107,10 +107,11 @@ function primaryCard(status, mount, isWhole) {
     tag: trouble,
     lines: [follow.primary, follow.major && `PostgreSQL ${follow.major}${follow.timeline ? `, timeline ${follow.timeline}` : ''}`, mount && ending(status.managed_primary?.holder?.name ?? mount.holder)],
   };
-  if (mount) {
-    const limit = mount.limit_bytes && `${size(mount.used_bytes)} of ${size(mount.limit_bytes)}`;
-    return { ...card, mounted: true, share: mount.local_share, footer: [localText(mount), limit].filter(Boolean).join(' · ') };
+  if (mount?.limit_bytes && mount.usage) {
+    const database = size(mount.usage.page_bytes + mount.remote_bytes);
+    return { ...card, mounted: true, share: mount.local_share, footer: `${database} on a disk of ${size(mount.limit_bytes)}` };
   }
+  if (mount) return { ...card, mounted: true, share: mount.local_share, footer: localText(mount) };
   return isWhole ? { ...card, share: 1, footer: '100 % local' } : card;
 }
 
