@@ -175,7 +175,7 @@ func disks(r *Report) (list []Fault) {
 				shared: n.Name,
 				Cause:  fmt.Sprintf("%s of %s free; the page store uses %s, the WAL spool %s", size(n.DiskFreeBytes), size(h.DiskBytes), size(n.StoreBytes), size(n.SpoolBytes)),
 				Cure: "retain less history: everpage retention set 7d; or evict pages that are in the object store: " +
-					"everpage serve --disk-budget SIZE",
+					"restart the node with --disk-budget SIZE",
 			})
 		}
 		if h.GetCorruptShards() > 0 {

@@ -141,7 +141,7 @@ func TestEachFault(t *testing.T) {
 		{"one node without", func(r *Report) { r.Stores[1] = Store{Node: "node2", Absent: true} }, "object store: node2:", "--store URL"},
 		{"certificate about to expire", func(r *Report) { r.Certificates[0].Ends = now.Add(24 * time.Hour) }, "certificates:", "everpage cert issue ann --role reader"},
 		{"certificate expired", func(r *Report) { r.Certificates[0].Ends = now }, "certificates:", "everpage cert issue ann --role reader"},
-		{"replica missing", func(r *Report) { r.Status.MissingReplicas = 3 }, "replicas: ", "everpage serve --join"},
+		{"replica missing", func(r *Report) { r.Status.MissingReplicas = 3 }, "replicas: ", "everpage serve --data DIR --join"},
 		{"replica on its way", func(r *Report) { r.Status.MissingReplicas, r.Status.JoiningReplicas = 3, 3 }, "replicas: ", "everpage shard list"},
 		{"horizon past a lease", func(r *Report) { r.Retention.Branches[0].OldestLeaseLsn = 4 << 30 }, "leases: ", "everpage retention show"},
 		{"horizon past a clone", func(r *Report) { r.Clones[0].LSN = 4 << 30 }, "leases: ", "everpage clone rm before"},

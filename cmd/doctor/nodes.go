@@ -19,12 +19,12 @@ func nodes(r *Report) (list []Fault) {
 		}
 		f := Fault{
 			Node: n.Name, Fault: "the node does not respond", Cause: "it is down, or " + n.Address + " is unreachable",
-			Cure: "start it again: everpage serve; or, if it is permanently lost: everpage node remove " + n.Name +
+			Cure: "start it again with its own --data, as by systemctl start everpage; or, if it is permanently lost: everpage node remove " + n.Name +
 				" (if it has the only replica of a shard, add --force and run doctor again: the history may need a recovery from the backup)",
 			outage: outage{aNode, n.Name},
 		}
 		if lacksQuorum && n.Voter { // no node can be removed
-			f.Cure = "start it again: everpage serve; or, if too many voters are permanently lost for a majority, " + forceNewCluster
+			f.Cure = "start it again with its own --data, as by systemctl start everpage; or, if too many voters are permanently lost for a majority, " + forceNewCluster
 		}
 		list = append(list, f)
 	}
@@ -97,7 +97,7 @@ func unreachable(r *Report) []Fault {
 
 // replicas separates the replicas that are on dead nodes, or were being copied to them, from others that are missing.
 func replicas(r *Report) (list []Fault) {
-	const startIt = "start the missing node, or add one: everpage serve --join HOST:PORT"
+	const startIt = "start the missing node, or add one: everpage serve --data DIR --join HOST:PORT"
 	list = unreachable(r)
 	var onDead, toDead uint32
 	for _, n := range r.Status.GetNodes() {

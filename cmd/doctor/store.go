@@ -76,7 +76,7 @@ func objectStore(r *Report) (list []Fault) {
 				Node:  s.Node,
 				Fault: "the node has no object store, but other nodes have one",
 				Cause: "it was started without --store",
-				Cure:  "everpage serve --store URL, with the same URL on all nodes",
+				Cure:  "restart all nodes with the same --store URL",
 			})
 		case s.Denied:
 			list = append(list, Fault{

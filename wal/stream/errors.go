@@ -134,6 +134,20 @@ func serverError(err error) error {
 	return fmt.Errorf("%w: %s", err, strings.Join(more, "; "))
 }
 
+// passwordHint advises on a password that the server has refused.
+func passwordHint(password string) string {
+	if _, err := SCRAMPassword(password); err != nil {
+		return err.Error()
+	}
+	switch {
+	case password == "":
+		return `no password was found: use "everpage attach --password-file", or give each node PGPASSWORD or a .pgpass without a byte order mark`
+	case strings.TrimSpace(password) != password:
+		return "the password begins or ends with white space, which counts as a part of it"
+	}
+	return `correct it in the connection string, in --password-file, or in the PGPASSWORD or .pgpass of the nodes`
+}
+
 // explainConnect finds out why a connection failed. Texts may be in any language, so it goes by SQLSTATE and by the name of the
 // server's function that raised the error.
 func explainConnect(ctx context.Context, cfg *pgconn.Config, mode Mode, err error) error {
@@ -164,15 +178,7 @@ func explainConnect(ctx context.Context, cfg *pgconn.Config, mode Mode, err erro
 	e.Err = serverError(pe)
 	switch pe.Code {
 	case codeInvalidPassword:
-		e.Kind, e.Hint = ErrPassword, `specify the role's password with --password-file or in the connection string, `+
-			`or in PGPASSWORD or .pgpass of every node ("everpage serve"); `+
-			`the environment of "everpage attach" is not used, nor is the node's if attach ran on another machine`
-		if cfg.Password == "" {
-			e.Hint += "; no password was found, and a .pgpass must be in UTF-8 without a byte order mark"
-		}
-		if _, err := SCRAMPassword(cfg.Password); err != nil {
-			e.Hint = err.Error()
-		}
+		e.Kind, e.Hint = ErrPassword, passwordHint(cfg.Password)
 	case codeInvalidAuth:
 		switch pe.Routine {
 		case "ClientAuthentication":
