@@ -74,9 +74,6 @@ func TestCommandsExist(t *testing.T) {
 	for _, p := range allPages(t) {
 		isGuide := isInSequence(pageName(p.path))
 		for _, code := range p.code() {
-			if p.path == "docs/reference/upgrading-0.4.md" && code == "--door" { // a former name, which the help omits
-				continue
-			}
 			if slices.Contains(aliases, code) && p.path == "docs/reference/configuration.md" {
 				continue
 			}

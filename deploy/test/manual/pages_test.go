@@ -85,10 +85,6 @@ var sequences = []sequence{
 		"reference/failover",
 		"reference/histories",
 		"upgrading",
-		"reference/upgrading-0.6",
-		"reference/upgrading-0.5",
-		"reference/upgrading-0.4",
-		"reference/upgrading-older",
 		"cluster", // removes node3
 		"troubleshooting",
 		"reference/messages",
