@@ -94,7 +94,7 @@ func TestExamplesAreValid(t *testing.T) {
 
 func TestHelpOutput(t *testing.T) {
 	for args, wanted := range map[string][]string{
-		"--help":          {"A DELETE without", "\n  attach ", "\n  import ", "\n  undo ", "\n  branch ", "\n  page ", "\n  node ", "everpage help all"},
+		"--help":          {"is a page server", "\n  attach ", "\n  import ", "\n  undo ", "\n  branch ", "\n  page ", "\n  node ", "everpage help all"},
 		"help all":        {"Usage:\n  everpage [command]\n", "\nSet up:\n  serve ", "\nRecover data:\n", "\n  exit-codes "},
 		"help exit-codes": {"6   verification failed"},
 		"page":            {"Usage:\n  everpage page [command]\n"},

@@ -112,9 +112,9 @@ func (g *globals) newRoot() *cobra.Command {
 	root := &cobra.Command{
 		Use:   "everpage",
 		Short: "Every page of your PostgreSQL, at every LSN",
-		Long: `Everpage is a page server for unmodified PostgreSQL ` + pg.MajorRange() + `. A database lives on its nodes, needs
-only a small disk, and fails over by itself. The nodes keep every version of every page, so they also
-undo accidents, make branches of any moment, and keep a backup. For those, a primary can stay as it is.
+		Long: `Everpage is a page server for unmodified PostgreSQL ` + pg.MajorRange() + `. A database lives on its nodes,
+needs only a small disk, and fails over by itself. The nodes keep every version of every page, so
+they also undo accidents, make branches and keep a backup. For those, a primary can stay as it is.
 
 Nodes and restores require Linux. So does all that starts a server, such as undo, diff, rescue,
 import, branches and clones; it also needs the primary's major version of PostgreSQL. The other
