@@ -60,6 +60,7 @@ type Claim struct {
 type Spare struct {
 	PrimaryCopy
 	Problem    string `json:",omitempty"` // why it could not take over
+	Forgotten  bool   `json:",omitempty"` // the problem is a server whose take-over a recovery has lost
 	ReportedUS int64  // µs since 1970
 }
 

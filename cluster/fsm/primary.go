@@ -61,6 +61,12 @@ func IsReplacedDirectory(s *State, directory string) bool {
 	return slices.Contains(t.Revoked, directory) || (slices.Contains(t.Followed, directory) && directory != t.LastFollowed())
 }
 
+// KnowsDirectory reports whether the nodes have a record of a directory's take-over.
+func KnowsDirectory(s *State, directory string) bool {
+	t := s.TakeOvers
+	return directory == t.Pending.ID || slices.Contains(t.Followed, directory) || slices.Contains(t.Revoked, directory)
+}
+
 // KnowsQuorums is false from a recovery until the holder has delivered the commits that it alone may have.
 func KnowsQuorums(s *State) bool {
 	isUnknown := func(q command.Quorum) bool { return len(q) == 0 }

@@ -33,7 +33,14 @@ func tlsFaults(r *Report) (list []Fault) {
 func failover(r *Report) (list []Fault) {
 	view := r.Status.Primary.View
 	for _, spare := range view.Spares {
-		if spare.Problem != "" {
+		switch {
+		case spare.Forgotten:
+			list = append(list, Fault{
+				Fault: "the history lacks the commits of the server on " + spare.Name,
+				Cause: "the nodes were recovered from an object store that had not recorded its take-over",
+				Cure:  `its directory keeps the WAL of those commits; to make it a spare again, restart "everpage primary" there`,
+			})
+		case spare.Problem != "":
 			list = append(list, Fault{
 				Fault: "the spare " + spare.Name + " could not take over", Cause: spare.Problem, Cure: "correct that on its machine; it checks again by itself",
 			})

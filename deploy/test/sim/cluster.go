@@ -128,6 +128,7 @@ func (w *world) recoverCluster() {
 	defer reconnecting.Stop()
 	w.makeToken()
 	for _, s := range w.sources {
+		s.managed.findForgotten()
 		s.startClient()
 	}
 }

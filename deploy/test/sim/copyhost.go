@@ -39,6 +39,9 @@ type directory struct {
 	host   *copyHost
 	forced bool // an administrator has accepted the loss of commits
 
+	command   *takeover.TakeOver // only the copy's goroutine uses it
+	forgotten atomic.Bool        // the nodes were recovered from a store that lacked its take-over
+
 	shutdown atomic.Uint64 // the checkpoint with which its server has ended, or 0
 	sealed   atomic.Uint64 // the same, once it is durable
 	answers  atomic.Bool   // its server admits clients
@@ -287,7 +290,7 @@ func (p *copyProcess) Write(ctx context.Context, command *takeover.TakeOver, _ s
 	if err := p.proceed(); err != nil {
 		return err
 	}
-	d := &directory{takeOver: t, host: p.copyHost, forced: m.isForced(command.Order)}
+	d := &directory{takeOver: t, host: p.copyHost, forced: m.isForced(command.Order), command: command}
 	t.successor = t.newSuccessor(newAddress)
 	m.source.servers.add(t.successor)
 	m.add(d)
@@ -306,6 +309,7 @@ func (p *copyProcess) Start(_ context.Context, id, setting string) (primary.Serv
 	if d == nil {
 		return nil, fmt.Errorf("directory %s does not exist", id)
 	}
+	d.stored.Store(d.command.Stored)
 	server := &copyServer{process: p, directory: d, exited: make(chan struct{})}
 	server.Require(setting)
 	p.state.Lock()

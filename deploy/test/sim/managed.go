@@ -27,6 +27,8 @@ type managed struct {
 	mayBeRefused bool
 	refusedSince time.Time // while there is no holder
 	followed     int       // take-overs
+	// lost has the commits of forgotten take-overs. They were only on nodes that have all lost their disks.
+	lost map[*simpg.Commit]bool
 
 	mu          sync.Mutex
 	directories []*directory // all that were written, oldest first
@@ -36,7 +38,7 @@ type managed struct {
 // manage starts copies, and hands the primary over to them.
 func (w *world) manage(a *arguments) {
 	s := a.source()
-	m := &managed{source: s}
+	m := &managed{source: s, lost: map[*simpg.Commit]bool{}}
 	for i := range a.number(a.option("copies", "2")) {
 		ip := fmt.Sprintf("127.79.%d.%d", slices.Index(w.sources, s)+1, i+1)
 		m.hosts = append(m.hosts, &copyHost{managed: m, name: fmt.Sprint("copy", i+1), ip: ip})
@@ -194,6 +196,9 @@ func (m *managed) settle() error {
 	if err != nil {
 		return err
 	}
+	if err := m.restartForgotten(view); err != nil {
+		return err
+	}
 	if view.Holder != nil || view.Refusal == "" {
 		m.refusedSince = time.Time{}
 	} else if m.refusedSince.IsZero() {
@@ -256,7 +261,8 @@ func (m *managed) check() {
 		}
 	}
 	confirmed := slices.DeleteFunc(m.confirmed(), func(c *simpg.Commit) bool {
-		return slices.ContainsFunc(forced, func(d *directory) bool { return c.Timeline < d.timeline && !descends(d.restore.Last, c) })
+		isGivenUp := func(d *directory) bool { return c.Timeline < d.timeline && !descends(d.restore.Last, c) }
+		return m.lost[c] || slices.ContainsFunc(forced, isGivenUp)
 	})
 	if len(confirmed) == 0 {
 		return
@@ -305,6 +311,11 @@ func (w *world) printCopies(a *arguments) []string {
 	view, err := m.view()
 	w.must(err)
 	line := fmt.Sprintf("take-overs: %d; has a holder: %t", m.followed, view.Holder != nil)
+	for _, spare := range view.Spares {
+		if spare.Forgotten {
+			line += "; a copy runs a forgotten server"
+		}
+	}
 	if view.Refusal != "" {
 		line += "; refusal: " + withoutVariables(view.Refusal)
 	}

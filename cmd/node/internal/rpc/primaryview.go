@@ -60,10 +60,18 @@ func (a *admin) WatchPrimary(ctx context.Context, req *pb.WatchPrimaryRequest) (
 	return view, nil
 }
 
-// recordSpare proposes a spare's report if that has changed, or is due.
+// forgottenServer is the problem of a copy whose take-over the object store did not have when all nodes were lost. Its server
+// reads pages of a lineage that no longer exists, so the nodes never confirm its lock.
+const forgottenServer = "its server is paused, and the nodes have no record of its take-over"
+
+// recordSpare proposes the report of a copy that does not run the primary, if that has changed or is due.
 func (n *Services) recordSpare(ctx context.Context, req *pb.WatchPrimaryRequest) error {
+	isForgotten, err := n.runsForgottenServer(ctx, req)
+	if err != nil {
+		return adminError(err)
+	}
 	leaves := req.Purpose == pb.WatchPrimaryRequest_PURPOSE_LEAVE
-	if !leaves && req.Purpose != pb.WatchPrimaryRequest_PURPOSE_WAIT {
+	if !leaves && !isForgotten && req.Purpose != pb.WatchPrimaryRequest_PURPOSE_WAIT {
 		return nil
 	}
 	who, err := copyFromWire(req.Copy)
@@ -72,6 +80,10 @@ func (n *Services) recordSpare(ctx context.Context, req *pb.WatchPrimaryRequest)
 	}
 	now := time.Now()
 	spare := command.Spare{PrimaryCopy: who, Problem: pg.Text(req.Copy.Problem[:min(len(req.Copy.Problem), maxProblem)]), ReportedUS: now.UnixMicro()}
+	if isForgotten {
+		spare.Problem = forgottenServer
+		spare.Forgotten = true
+	}
 	isCurrent := func(x command.Spare) bool {
 		return x.PrimaryCopy == who && x.Problem == spare.Problem && now.Sub(time.UnixMicro(x.ReportedUS)).Abs() < spareRefresh
 	}
@@ -80,6 +92,18 @@ func (n *Services) recordSpare(ctx context.Context, req *pb.WatchPrimaryRequest)
 	}
 	_, err = n.cluster.Propose(ctx, &command.PutSpare{Spare: spare, SinceUS: now.Add(-spareLife).UnixMicro(), Leave: leaves})
 	return adminError(err)
+}
+
+// runsForgottenServer reports whether a copy runs a server although the nodes know none of its directories.
+func (n *Services) runsForgottenServer(ctx context.Context, req *pb.WatchPrimaryRequest) (bool, error) {
+	isKnown := func(d *pb.PrimaryDirectory) bool { return fsm.KnowsDirectory(n.cluster.State(), d.Id) }
+	if req.Purpose != pb.WatchPrimaryRequest_PURPOSE_HOLD || slices.ContainsFunc(req.Directories, isKnown) {
+		return false, nil
+	}
+	if err := n.cluster.ReadBarrier(ctx); err != nil { // this node may merely lag
+		return false, err
+	}
+	return !slices.ContainsFunc(req.Directories, isKnown), nil
 }
 
 func (n *Services) awaitOtherView(ctx context.Context, req *pb.WatchPrimaryRequest) *pb.PrimaryView {
@@ -110,7 +134,7 @@ func (n *Services) primaryView(s *cluster.State, directories []*pb.PrimaryDirect
 	}
 	for _, x := range s.Primary.Spares {
 		if time.Since(time.UnixMicro(x.ReportedUS)) < spareLife {
-			view.Spares = append(view.Spares, &pb.PrimaryCopy{Name: x.Name, Address: x.Address, Problem: x.Problem})
+			view.Spares = append(view.Spares, &pb.PrimaryCopy{Name: x.Name, Address: x.Address, Problem: x.Problem, Forgotten: x.Forgotten})
 		}
 	}
 	if fsm.IsManaged(s) && s.TakeOvers.Pending.ID == "" {

@@ -178,9 +178,10 @@ func (HoldLockResponse_Standing) EnumDescriptor() ([]byte, []int) {
 
 type PrimaryCopy struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`       // its machine and directory
-	Address       string                 `protobuf:"bytes,2,opt,name=address,proto3" json:"address,omitempty"` // HOST:PORT of its server
-	Problem       string                 `protobuf:"bytes,3,opt,name=problem,proto3" json:"problem,omitempty"` // why a spare could not take over
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`            // its machine and directory
+	Address       string                 `protobuf:"bytes,2,opt,name=address,proto3" json:"address,omitempty"`      // HOST:PORT of its server
+	Problem       string                 `protobuf:"bytes,3,opt,name=problem,proto3" json:"problem,omitempty"`      // why a spare could not take over
+	Forgotten     bool                   `protobuf:"varint,4,opt,name=forgotten,proto3" json:"forgotten,omitempty"` // the problem is a paused server whose take-over a recovery of the nodes has lost
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -234,6 +235,13 @@ func (x *PrimaryCopy) GetProblem() string {
 		return x.Problem
 	}
 	return ""
+}
+
+func (x *PrimaryCopy) GetForgotten() bool {
+	if x != nil {
+		return x.Forgotten
+	}
+	return false
 }
 
 // LockClaim asks for the primary lock.
@@ -1318,11 +1326,12 @@ var File_everpage_v1_primary_proto protoreflect.FileDescriptor
 
 const file_everpage_v1_primary_proto_rawDesc = "" +
 	"\n" +
-	"\x19everpage/v1/primary.proto\x12\veverpage.v1\"U\n" +
+	"\x19everpage/v1/primary.proto\x12\veverpage.v1\"s\n" +
 	"\vPrimaryCopy\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\x12\x18\n" +
-	"\aproblem\x18\x03 \x01(\tR\aproblem\"n\n" +
+	"\aproblem\x18\x03 \x01(\tR\aproblem\x12\x1c\n" +
+	"\tforgotten\x18\x04 \x01(\bR\tforgotten\"n\n" +
 	"\tLockClaim\x12,\n" +
 	"\x04copy\x18\x01 \x01(\v2\x18.everpage.v1.PrimaryCopyR\x04copy\x12\x16\n" +
 	"\x06tenure\x18\x02 \x01(\tR\x06tenure\x12\x1b\n" +
