@@ -1,14 +1,12 @@
 package main
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"io"
 	"os"
 	"os/exec"
 	"slices"
-	"strconv"
 	"strings"
 	"text/tabwriter"
 	"time"
@@ -24,7 +22,8 @@ type check struct {
 	output  io.Writer
 }
 
-// runReleaseCheck keeps a journal for each release, so that the results of one never count for the next.
+const resultsPage = "docs/internals/release-check.md"
+
 func runReleaseCheck(ctx context.Context, parts []part, lastRelease, selection string) error {
 	dir, err := runstate.Path(ctx, "", "release-check-after-"+lastRelease)
 	if err != nil {
@@ -33,16 +32,26 @@ func runReleaseCheck(ctx context.Context, parts []part, lastRelease, selection s
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return err
 	}
-	c := check{parts: parts, journal: journal(dir), commit: currentCommit, output: os.Stdout}
+	j := journal{page: resultsPage, logs: dir, lastRelease: lastRelease, parts: parts}
+	c := check{parts: parts, journal: j, commit: currentCommit, output: os.Stdout}
 	return c.run(selection)
 }
 
+// currentCommit marks the commit if any tracked file but the table has changed.
 func currentCommit() (string, error) {
-	out, err := exec.Command("git", "describe", "--always", "--exclude=*", "--abbrev=8", "--dirty=.changed").Output()
+	commit, err := exec.Command("git", "rev-parse", "--short=8", "HEAD").Output()
 	if err != nil {
-		return "", fmt.Errorf("git describe: %w", err)
+		return "", fmt.Errorf("git rev-parse: %w", err)
 	}
-	return strings.TrimSpace(string(out)), nil
+	changes, err := exec.Command("git", "status", "--porcelain", "--untracked-files=no", "--", ":(exclude)"+resultsPage).Output()
+	if err != nil {
+		return "", fmt.Errorf("git status: %w", err)
+	}
+	name := strings.TrimSpace(string(commit))
+	if len(changes) > 0 {
+		name += ".changed"
+	}
+	return name, nil
 }
 
 // run runs the selected parts, or without a selection those that have not passed. Either way, it fails unless all
@@ -149,17 +158,13 @@ func (c check) report() error {
 		if r.Result != passed {
 			remaining++
 		}
-		major := "-"
-		if p.major != 0 {
-			major = strconv.Itoa(p.major)
-		}
-		fmt.Fprintf(table, "%s\t%s\t%s\t%s\t%s\t%d\n", p.name, major, r.Result, cmp.Or(r.Commit, "-"), r.Duration, r.Failures)
+		fmt.Fprintln(table, strings.Join(cells(p, r), "\t"))
 	}
 	if err := table.Flush(); err != nil {
 		return err
 	}
 	if remaining > 0 {
-		return fmt.Errorf(`%d of %d parts have not passed; "make release-check" runs them, and the logs are in %s`, remaining, len(c.parts), c.journal)
+		return fmt.Errorf(`%d of %d parts have not passed; "make release-check" runs them, and the logs are in %s`, remaining, len(c.parts), c.journal.logs)
 	}
 	fmt.Fprintf(c.output, "All %d parts have passed at the commits above. \"make release-check PARTS=all\" starts over.\n", len(c.parts))
 	return nil

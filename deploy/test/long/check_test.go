@@ -15,11 +15,12 @@ type trial struct {
 
 func newTrial(t *testing.T) *trial {
 	t.Chdir(t.TempDir())
-	c := check{journal: ".", commit: func() (string, error) { return "first", nil }}
+	c := check{commit: func() (string, error) { return "first", nil }}
 	for _, name := range []string{"a", "b", "c"} {
 		script := command{"sh", "-c", `printf $0 >>ran; test ! -e broken-$0`, name}
 		c.parts = append(c.parts, part{name: name, commands: []command{script}})
 	}
+	c.journal = journal{page: "results.md", logs: ".", lastRelease: "0.7", parts: c.parts}
 	return &trial{check: c, t: t}
 }
 
@@ -82,4 +83,21 @@ func TestInterruptedRepetitionDoesNotKeepEarlierResults(t *testing.T) {
 	}
 	tr.expect("all", "a", failed)
 	tr.expect("", "bc", passed, "c - passed second")
+}
+
+func TestResultsCountOnlyForTheirRelease(t *testing.T) {
+	tr := newTrial(t)
+	tr.expect("", "abc", passed)
+	tr.journal.logs = t.TempDir() // as on another machine
+	tr.expect("", "", passed, "c - passed first")
+	tr.journal.lastRelease = "0.8"
+	tr.expect("b", "b", failed, "a - not run")
+}
+
+func TestDamagedRowIsRefused(t *testing.T) {
+	tr := newTrial(t)
+	if err := os.WriteFile(tr.journal.page, []byte(tr.journal.heading()+"| a | - | passed |\n"), 0o644); err != nil {
+		t.Fatal(err)
+	}
+	tr.expect("", "", failed)
 }
