@@ -2,7 +2,7 @@
 """Read pages from an Everpage cluster at an LSN, and write them to standard output.
 
 This client uses only modules generated from the .proto files (see setup.sh) and stock gRPC. It is the model for clients in
-other languages; docs/page-api.md describes the protocol.
+other languages; docs/reference/page-api.md describes the protocol.
 """
 
 import argparse

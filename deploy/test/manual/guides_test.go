@@ -26,7 +26,7 @@ var (
 // notRun lists the shell blocks that cannot run, by the beginning of their first line.
 var notRun = []string{
 	"everpage restore /srv/copy --from-",    // needs the nodes' credentials; see TestRestoreFromStore_Slow
-	"make demo ",                            // the release check runs it
+	"git clone URL ",                        // the release check runs its targets
 	"everpage serve --data /srv/everpage2 ", // the guides' nodes are on separate machines
 	"everpage rescue --schema shop.sales ",  // the database has no such schema
 }
