@@ -63,7 +63,7 @@ function worst(facts) {
   if (history === 'denied') return { state: 'wait', text: 'Node and replication status', detail: 'Viewing the history requires a certificate with the reader role.' };
   if (history === null) return { state: 'wait', text: 'The node that was asked has not opened the history yet' };
   if (history.unproven.length) return { state: 'wait', text: 'History has no gaps, but part of it cannot be restored', detail: history.unproven.join('; ') };
-  return { state: 'good', text: status.primary?.view?.holder ? 'The database is running' : 'History is intact' };
+  return { state: 'good', text: status.managed_primary?.holder ? 'The database is running' : 'History is intact' };
 }
 
 // withoutHistory suggests an attach, unless a node has failed to attach the primary of its settings.
