@@ -22,9 +22,10 @@ const (
 type walPacer struct {
 	budget *budget
 
-	mu      sync.Mutex
-	newest  string    // the position of the last segment that was begun
-	beganAt time.Time // of that
+	mu        sync.Mutex
+	installed string    // the position of the last segment that got its name
+	newest    string    // that of the last one that was begun
+	beganAt   time.Time // of that
 }
 
 // admit is called whenever a segment is opened for writing.
@@ -47,10 +48,15 @@ func (p *walPacer) admit(cancel <-chan struct{}, segment segmentName) {
 	p.beganAt = time.Now()
 }
 
-// begin reports whether a segment is opened for the first time, and when the previous one was.
+// begin reports whether a segment is opened by its first writer, and when the previous one was. That is its second open, since
+// PostgreSQL syncs a new or recycled segment after the rename. A delay there would hold up the checkpoint, and ControlFileLock.
 func (p *walPacer) begin(segment segmentName) (previous time.Time, isNew bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+	if segment.position > p.installed {
+		p.installed = segment.position
+		return time.Time{}, false
+	}
 	if segment.position <= p.newest {
 		return time.Time{}, false
 	}

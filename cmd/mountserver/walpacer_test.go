@@ -14,12 +14,21 @@ func TestWALIsPacedByTheRoomThatIsLeft(t *testing.T) {
 		b.primary.Store(true)
 		b.segmentSize.Store(16 << 20)
 		storage := watchFake(b)
+		openSegment := func(number int) time.Duration {
+			began := time.Now()
+			b.Open(nil, fmt.Sprintf("pg_wal/00000002%016X", number), 1, true)
+			return time.Since(began)
+		}
+		const recycled = 20
+		for number := 1; number <= recycled; number++ {
+			if delay := openSegment(number); delay > 0 {
+				t.Fatalf("a checkpoint has waited %v to recycle segment %d", delay, number)
+			}
+		}
 		segment := 0
 		open := func(step int) time.Duration {
 			segment += step
-			began := time.Now()
-			b.Open(nil, fmt.Sprintf("pg_wal/00000002%016X", segment), 1, true)
-			return time.Since(began)
+			return openSegment(segment)
 		}
 		wantDelay := func(what string, got, least, most time.Duration) {
 			t.Helper()
