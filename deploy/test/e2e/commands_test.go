@@ -230,7 +230,7 @@ func (u *tour) histories() {
 	u.run("attach $other --source billing --wait", "history is consistent")
 	u.run("source list", "billing")
 	u.check(other.Stop(u.t.Context(), pgtest.Fast))
-	u.run("detach --source billing --force", "could not drop slot")
+	u.run("detach --source billing --force", `could not drop slot .*: server unreachable\n`)
 	u.run("source rm billing --yes", "billing")
 	u.run(fmt.Sprint("cluster forget-server 127.0.0.1:", other.Port()), "are forgotten")
 	u.run("attach $primary --new-history --wait", "history is consistent")

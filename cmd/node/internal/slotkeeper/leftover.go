@@ -139,6 +139,9 @@ func (k *Keeper) visitAll(ctx context.Context, list []*Leftover, patience time.D
 				k.Log.Info("forgetting the slots of a replaced primary", "slots", l.Remaining(), "server", l.Address, "error", err)
 				err = k.release(ctx, l, l.Slots)
 			}
+			if errors.Is(err, stream.ErrUnreachable) { // its details repeat the address, and its advice is for an attach
+				err = stream.ErrUnreachable
+			}
 			if err != nil {
 				l.Err = fmt.Errorf("could not drop slot %s on %s: %w", strings.Join(l.Remaining(), ", "), l.Address, err)
 			} else {
