@@ -146,8 +146,8 @@ func TestConsoleOfLocalCluster(t *testing.T) {
 	// Without two nodes, the page promises no restore, and says what hangs.
 	cluster.run("kill", "node2")
 	cluster.run("kill", "node3")
-	b.shows(".verdict", "2 nodes do not respond", "Commits on the primary are waiting", "no responding node has", "no quorum", "History extends from")
-	b.shows(".card.primary.bad", "commits wait")
+	b.shows(".verdict", "The database is paused", "2 nodes do not respond", "no responding node has", "no quorum", "History extends from")
+	b.shows(".card.primary.bad", "paused")
 	b.shows(".card.store.bad", "stalled")
 	b.picture("cluster-without-quorum")
 	cluster.run("restart", "node2")

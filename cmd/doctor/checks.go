@@ -50,6 +50,9 @@ func primary(r *Report) (list []Fault) {
 	if isReplaced(r) {
 		return []Fault{replaced(r)}
 	}
+	if isManaged(r) && r.Status.Leader == "" {
+		return []Fault{pausedPrimary()}
+	}
 	for _, c := range r.Primary {
 		if c.Name == stream.NeedPassword {
 			list = append(list, Fault{Fault: "the node cannot connect to the " + server, Cause: c.Message, Cure: unlessReplaced(r, c.Remedy)})

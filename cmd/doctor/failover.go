@@ -17,6 +17,16 @@ func isManaged(r *Report) bool {
 	return r.Status.GetPrimary().GetView().GetPhase() == pb.PrimaryView_PHASE_MANAGED
 }
 
+// pausedPrimary replaces the advice for a server that does not respond, which is to restore it.
+func pausedPrimary() Fault {
+	return Fault{
+		outage: outage{of: thePrimary},
+
+		Fault: "the database is paused", Cause: "the nodes cannot confirm the primary lock without a leader",
+		Cure: "bring back a majority of the nodes; the server then continues by itself",
+	}
+}
+
 // tlsFaults reports keys that a successor would lack, because they are in a directory that is about to be deleted.
 func tlsFaults(r *Report) (list []Fault) {
 	for _, c := range r.Primary {

@@ -22,3 +22,14 @@ func TestForgottenServerIsAFault(t *testing.T) {
 		t.Errorf("faults: %+v", list)
 	}
 }
+
+func TestPausedPrimaryIsNotToBeRestored(t *testing.T) {
+	r := healthy()
+	r.Status.Primary = &pb.PrimaryStatus{View: &pb.PrimaryView{Phase: pb.PrimaryView_PHASE_MANAGED, Holder: &pb.PrimaryCopy{Name: "db1"}}}
+	r.Status.Leader = ""
+	r.PrimaryError = "timeout"
+	list := primary(r)
+	if len(list) != 1 || list[0].Fault != "the database is paused" || strings.Contains(list[0].Cure, "restore") {
+		t.Errorf("faults: %+v", list)
+	}
+}

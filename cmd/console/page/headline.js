@@ -1,6 +1,6 @@
 // The headline of the Overview: the worst finding. The status shows some faults within seconds, and doctor the others.
 import { command, count, h, moment, put, seconds, sentence, size, span } from './dom.js';
-import { byName, commitsWait, failingDuties, hasQuorum, isFollowed, isUp } from './nodes.js';
+import { byName, commitsWait, failingDuties, hasQuorum, isFollowed, isPaused, isUp } from './nodes.js';
 import { sign } from './sign.js';
 
 const namesShown = 3;
@@ -108,6 +108,8 @@ function ofNodes(status) {
 }
 
 function ofPrimary(status) {
+  const [down] = ofNodes(status);
+  if (down && isPaused(status)) return [{ check: 'primary', text: 'The database is paused', detail: `${down.text}; ${down.detail}` }];
   if (isImported(status.follow) || isFollowed(status)) return [];
   const message = status.nodes.find((n) => n.follow_message && !Object.hasOwn(status.feeders ?? {}, n.name))?.follow_message;
   const detail = `${message ? `${sentence(message)} ` : ''}New changes are not being recorded.`;

@@ -40,6 +40,9 @@ export const isFollowed = (status) => status.nodes.some((node) => streamsFromPri
 
 export const hasQuorum = ({ nodes }) => nodes.filter((n) => n.voter && isUp(n)).length * 2 > nodes.filter((n) => n.voter).length;
 
+// isPaused reports whether the nodes cannot confirm the lock of "everpage primary", which then pauses its server.
+export const isPaused = (status) => Boolean(status.managed_primary?.holder) && !hasQuorum(status);
+
 // failingDuties returns the duties of all nodes whose last attempt has failed.
 export const failingDuties = ({ nodes }) => nodes.flatMap((n) => n.health?.duties ?? []).filter((d) => d.failure);
 

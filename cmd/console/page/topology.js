@@ -1,7 +1,7 @@
 // The picture of the Overview: the servers on the left, the nodes as the tree along which WAL flows, and the object store.
 // The cards are elements at computed positions, and one SVG behind them has the arrows.
 import { count, h, put, s, size } from './dom.js';
-import { behind, byName, commitsWait, failingDuties, hasQuorum, healthOf, isFollowed, isUp, roleOf, stateOf, streamsFromPrimary } from './nodes.js';
+import { behind, byName, commitsWait, failingDuties, hasQuorum, healthOf, isFollowed, isPaused, isUp, roleOf, stateOf, streamsFromPrimary } from './nodes.js';
 import { sign } from './sign.js';
 
 // The dimensions, in pixels.
@@ -99,7 +99,7 @@ const localText = (mount) => mount.local_share !== undefined && `${Math.floor(10
 function primaryCard(status, mount, isWhole) {
   const { follow } = status;
   const streams = isFollowed(status);
-  const trouble = (!streams && 'not streaming') || (commitsWait(status) && 'commits wait') || ((mount?.problem || mount?.mismatch) && 'failing');
+  const trouble = (isPaused(status) && 'paused') || (!streams && 'not streaming') || (commitsWait(status) && 'commits wait') || ((mount?.problem || mount?.mismatch) && 'failing');
   if (follow.state === 'detached' && !streams) return { state: 'none', title: 'No primary', lines: ['None is attached'] };
   const card = {
     state: trouble ? 'bad' : 'good',
