@@ -201,6 +201,18 @@ start_plain_primary() {
 
 # A database on the nodes. Its two copies are the processes primary and primary2; either may be the spare.
 
+# As root, "everpage primary" refuses a directory that another user could replace.
+copies=$dir
+if [ "$(id -u)" = 0 ]; then
+	parent=$dir
+	until [ "$parent" = / ]; do
+		parent=$(dirname "$parent")
+		if [ -e "$parent" ] && [ ! -O "$parent" ]; then
+			copies=/var/tmp/everpage-copies-$(cksum <<<"$dir" | cut -d ' ' -f 1)
+		fi
+	done
+fi
+
 has_limit() { [ -s "$dir/limit" ]; }
 has_role() { client status | grep "^$1 .* at $(address "$2")\$"; }
 has_any_role() { has_role holder "$1" || has_role spare "$1"; }
@@ -210,7 +222,7 @@ start_copy() {
 	local user=()
 	[ "$(id -u)" != 0 ] || user=(--user "$account")
 	: >"$dir/$1.log"
-	background "$1" "$everpage" primary "$dir/$1" --disk "$(cat "$dir/limit")" --create --advertise "$(address "$1")" \
+	background "$1" "$everpage" primary "$copies/$1" --disk "$(cat "$dir/limit")" --create --advertise "$(address "$1")" \
 		--server "$(servers)" --token-file "$dir/token" --pg-bin "$bin" "${user[@]}" -- -k '' -c "hba_file=$dir/pg_hba.conf"
 	await "$1" "the nodes to list it" has_any_role "$1"
 }
@@ -240,13 +252,13 @@ move() {
 	await "$new" "the spare to take over" is_serving "$new"
 	start_copy "$old"
 	start_pgbench
-	echo "the primary runs in $dir/$new, within $(cat "$dir/limit")"
+	echo "the primary runs in $copies/$new, within $(cat "$dir/limit")"
 }
 
 # remove_mounts unmounts what a killed copy has left.
 remove_mounts() {
 	local data
-	for data in "$dir"/primary*/data-*.everpage; do
+	for data in "$copies"/primary*/data-*.everpage; do
 		umount -l "${data%.everpage}" 2>/dev/null || fusermount3 -uz "${data%.everpage}" 2>/dev/null || true
 	done
 }
@@ -356,7 +368,7 @@ start() {
 			resume "$limit"
 			return
 		fi
-		rm -rf "$dir" # left behind by a reboot
+		rm -rf "$dir" "$copies" # left behind by a reboot
 	fi
 	if [ -n "$pgport" ] && port_in_use "$pgport"; then
 		fail "port $pgport of EVERPAGE_CLUSTER_PGPORT is in use"
@@ -454,7 +466,7 @@ stop() {
 		return
 	fi
 	stop_processes
-	rm -rf "$dir"
+	rm -rf "$dir" "$copies"
 	echo "stopped the cluster, and deleted $dir"
 }
 
