@@ -24,6 +24,8 @@ usage: $0 COMMAND
   EVERPAGE_CLUSTER_PGPORT   the primary's port (default: 5439 if it is free)
   EVERPAGE_CLUSTER_SCALE    pgbench's scale (default: 5; with --disk, 40, which is about 600 MB)
 
+If root names a directory below another user's, the copies of --disk are in /var/tmp; "stop" deletes them, too.
+
 PostgreSQL 14 or later must be installed. The script uses the initdb in PATH, or else the newest packaged server.
 END
 }
