@@ -153,15 +153,20 @@ func TestDoctor_Slow(t *testing.T) {
 // TestDoctorFindsMissingWAL_Slow: a segment of the archive is deleted that the node does not have any more.
 func TestDoctorFindsMissingWAL_Slow(t *testing.T) {
 	t.Parallel()
-	s, b := newPrimary(t), newBackedUp(t, "--spool-keep", "1")
+	s, b := newPrimary(t), newBackedUp(t, "--spool-keep", "1", "--backup-every", "1h")
 	attach(t, b.node, s)
 	s.MustSQL(t, "postgres", "create table t (i int)")
+	caughtUp(t, b.node, s)
+	b.node.Must(t, "backup", "now") // a recovery needs all WAL from here on
 	for range 4 {
 		s.MustSQL(t, "postgres", "insert into t values (1)", "select pg_switch_wal()")
 	}
 	s.MustSQL(t, "postgres", "insert into t values (2)")
-	caughtUp(t, b.node, s)
-	b.node.Must(t, "backup", "now")
+	end := caughtUp(t, b.node, s)
+	eventually(t, "the WAL is archived", func() (bool, string) {
+		archive := backupList(t, b.node).Archive
+		return archive.End >= end, fmt.Sprintf("%+v", archive)
+	})
 	b.node.Must(t, "verify")
 	healthy(t, b.node, "while the archive is whole")
 
@@ -169,7 +174,7 @@ func TestDoctorFindsMissingWAL_Slow(t *testing.T) {
 	if len(archived) < 4 {
 		t.Fatalf("the archive has %q", archived)
 	}
-	victim := archived[1]
+	victim := archived[len(archived)-3]
 	eventually(t, "the node lets go of the WAL that the archive has", func() (bool, string) {
 		own := segmentsBelow(t, b.node.Data())
 		return !slices.ContainsFunc(own, func(p string) bool { return segmentOf(p) <= segmentOf(victim) }), fmt.Sprintf("%q", own)
@@ -195,6 +200,19 @@ func TestDoctorFindsMissingWAL_Slow(t *testing.T) {
 	b.node.Must(t, "backup", "now")
 	b.node.Must(t, "verify")
 	healthy(t, b.node, "after the remedy")
+
+	// The archiver finds the gap again whenever it starts.
+	if err := b.node.Stop(); err != nil {
+		t.Fatal(err)
+	}
+	if err := b.node.StartAgain(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	eventually(t, "the archiver has listed the archive", func() (bool, string) {
+		archive := backupList(t, b.node).Archive
+		return archive.End >= end, fmt.Sprintf("%+v", archive)
+	})
+	healthy(t, b.node, "after a restart")
 }
 
 var segmentRE = regexp.MustCompile(`^[0-9A-F]{24}`)

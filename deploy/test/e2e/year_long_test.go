@@ -180,7 +180,7 @@ func (o *operation) check() {
 			n.Must(o.t, "verify")
 		}
 		if o.mayHaveGap && slices.ContainsFunc(faults, func(f fault) bool { return strings.HasPrefix(f.Fault, "WAL is missing") }) {
-			o.insist("backup", "now") // doctor's remedy; each new leader reports the gap again
+			o.insist("backup", "now") // doctor's remedy
 			n.Must(o.t, "verify")
 		}
 		return len(faults) == 0, fmt.Sprintf("%+v", faults)

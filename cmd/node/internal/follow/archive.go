@@ -56,7 +56,8 @@ func (x *Archiver) register(st target, opt archive.Options) (_ *archive.Archiver
 	}
 }
 
-// StatusOf returns the state of a lineage's archiver, if it has one. It is current only on the leader.
+// StatusOf returns the state of a lineage's archiver, if it has one. It is current only on the leader. Missing WAL that
+// uploaded pages have made unnecessary for a recovery is not a gap.
 func (x *Archiver) StatusOf(branch uint32) (st archive.Status, ok bool) {
 	x.mu.Lock()
 	a := x.by[branch]
@@ -64,6 +65,7 @@ func (x *Archiver) StatusOf(branch uint32) (st archive.Status, ok bool) {
 	if a == nil {
 		return st, false
 	}
+	a.ForgetGapsBefore(x.recoveryStart(branch))
 	return a.Status(), true
 }
 
@@ -103,16 +105,6 @@ func (x *Archiver) Hurry() {
 	defer x.mu.Unlock()
 	for _, a := range x.by {
 		a.Hurry()
-	}
-}
-
-// ForgetCoveredGaps stops reporting the missing WAL that uploaded pages have made unnecessary for a recovery.
-func (x *Archiver) ForgetCoveredGaps() {
-	x.mu.Lock()
-	archivers := maps.Clone(x.by)
-	x.mu.Unlock()
-	for branch, a := range archivers {
-		a.ForgetGapsBefore(x.recoveryStart(branch))
 	}
 }
 

@@ -166,7 +166,6 @@ func (s *backupService) BackupNow(ctx context.Context, req *pb.BackupNowRequest)
 		}
 		return nil, storeStatus(err)
 	}
-	s.n.follow.Archiver.ForgetCoveredGaps() // this call is doctor's remedy for them
 	return s.Backups(ctx, nil)
 }
 
