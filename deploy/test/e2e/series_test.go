@@ -101,14 +101,25 @@ func TestEndsOfJobs_Slow(t *testing.T) {
 	for from := 0; from < 1000; from += 200 {
 		member = commit(fmt.Sprintf("delete from assets where id >= %d and id < %[1]d + 200", from))
 	}
-	commit("delete from libraries where id = 1")
+	finish := commit("delete from libraries where id = 1")
 	caughtUp(t, s.node, s.primary)
-	named := `update\s+public.libraries\s+(?:\(deleted\)\s+)?in\s+transaction\s+` + mark
-	listed = flags(run("changes"), named, "changes")
-	if offered := flags(run("changes", "--xid", member), named, "changes"); !slices.Equal(offered, listed) {
-		t.Errorf("the note of the view has %q, and that of the list %q", offered, listed)
+	list := run("changes")
+	view := run("changes", "--xid", member)
+	for _, named := range []string{
+		`update\s+public.libraries\s+(?:\(deleted\)\s+)?in\s+transaction\s+` + mark,
+		`delete\s+(?:from\s+)?public.libraries\s+in\s+transaction\s+` + finish,
+	} {
+		for _, out := range []string{list, view} {
+			if !regexp.MustCompile(named).MatchString(out) {
+				t.Errorf("no note matches %q:\n%s", named, out)
+			}
+		}
 	}
-	undo(flags(run(append([]string{"changes"}, listed...)...), "Next:", "undo"))
+	listed = flags(list, "Next:", "undo")
+	if offered := flags(view, "Next:", "undo"); !slices.Equal(offered, listed) {
+		t.Errorf("the view of %s offers %q, and the list %q", member, offered, listed)
+	}
+	undo(append(listed, "--xid", mark, "--xid", finish))
 	if got := sql("select count(*) from assets a join libraries l on l.id = a.library where not deleted")[0][0]; got != "1200" {
 		t.Errorf("after the undo, %s assets are in libraries that are not deleted, want 1200", got)
 	}
