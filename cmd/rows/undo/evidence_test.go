@@ -38,7 +38,7 @@ func TestUpdateWithoutChange_Slow(t *testing.T) {
 	_, text := applyUndo(t, s.Recording, undoOptions{Merge: true, SkipConflicts: true}, first.XID, second.XID)
 	s.wantRows("t", "(1,0) (2,0) (3,) (4,4)")
 	s.wantRows("filled", "(1,10,1) (2,20,1) (3,,1)")
-	s.wantText(text, "t id=2: a later transaction overwrote v", "reloaded id=4: a later transaction wrote the row again")
+	s.wantText(text, "t id=2: a later transaction updated the row", "reloaded id=4: a later transaction wrote the row again")
 
 	planned := s.plan(undoOptions{Merge: true, SkipConflicts: true}, s.Commit("update late set v = 0; insert into late values (4, 4)"))
 	s.Commit("update late set v = v where id in (2, 4)")
