@@ -537,16 +537,16 @@ func TestConsoleWithOtherRoles(t *testing.T) {
 	node.Must(t, "attach", primary.URI("postgres"), "--wait", "--timeout", "60s")
 	primary.MustSQL(t, "postgres", "create table orders as select 1 as id")
 	b := openBrowser(t)
-	for _, c := range []struct{ role, overview, others string }{
-		{"reader", "History is intact", ""},
-		{"status", "Node and replication status", "Permission denied"},
+	for _, c := range []struct{ role, overview, checks, others string }{
+		{"reader", "History is intact", "Not checked (certificates): This requires an admin's certificate", ""},
+		{"status", "Node and replication status", "requires a certificate with the admin role", "Permission denied"},
 	} {
 		file := filepath.Join(t.TempDir(), c.role+".pem")
 		node.Must(t, "cert", "issue", "ann-"+c.role, "--role", c.role, "--out", file)
 		link, stop := startConsole(t, node, "--tls-cert", file)
 		b.do(chromedp.Navigate(link))
 		b.until(fmt.Sprintf(`document.querySelector('h1')?.textContent === %q && !!document.querySelector('.card.node.good') &&
-			!!document.querySelector('.shard-map button') && document.body.textContent.includes('requires a certificate with the admin role')`, c.overview))
+			!!document.querySelector('.shard-map button') && document.body.textContent.includes(%q)`, c.overview, c.checks))
 		if !get[bool](b, `document.getElementById('trouble').hidden`) {
 			t.Errorf("%s: the overview is in trouble: %s", c.role, text(b, "#trouble"))
 		}
