@@ -46,6 +46,9 @@ func TestMetrics_Slow(t *testing.T) {
 	wanted = slices.DeleteFunc(wanted, func(name string) bool { return strings.HasPrefix(name, "everpage_source_") })
 	// Only mounts have these; see TestMountLeaseOfALostPrimary_Slow.
 	wanted = slices.DeleteFunc(wanted, func(name string) bool { return strings.HasPrefix(name, "everpage_mount_") })
+	// Only "everpage primary" has these; see the simulation's script managed-primary-fails-over.
+	managed := []string{"everpage_primary_lock_held", "everpage_primary_spares", "everpage_primary_failover_refused"}
+	wanted = slices.DeleteFunc(wanted, func(name string) bool { return slices.Contains(managed, name) })
 	eventually(t, "every metric of the alert rules and the dashboard is there", func() (bool, string) {
 		text := ask(t, http, "/metrics", 200, "everpage_following 1")
 		for _, name := range wanted {
