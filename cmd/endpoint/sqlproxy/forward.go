@@ -66,9 +66,9 @@ func dialEndpoint(ctx context.Context, address string, b *Branch, parameters map
 	} else if err != nil {
 		return nil, greeting, fmt.Errorf("%w at %s: %w", errNoServer, address, err)
 	}
-	raw, err := conn.Hijack()
+	raw, err := hijack(ctx, conn)
 	if err != nil {
-		return nil, greeting, errors.Join(err, conn.Close(ctx))
+		return nil, greeting, fmt.Errorf("could not relay the session to %s: %w", address, err)
 	}
 	context.AfterFunc(ctx, func() { raw.Conn.Close() })
 	greeting.messages, _ = (&pgproto3.AuthenticationOk{}).Encode(nil) // these are short enough
@@ -78,6 +78,19 @@ func dialEndpoint(ctx context.Context, address string, b *Branch, parameters map
 	greeting.messages = append(greeting.messages, notices...)
 	greeting.ready, _ = (&pgproto3.ReadyForQuery{TxStatus: raw.TxStatus}).Encode(nil)
 	return &link{endpoint: address, conn: raw.Conn, from: bufio.NewReader(raw.Conn), key: pgproto3.BackendKeyData{ProcessID: raw.PID, SecretKey: raw.SecretKey}}, greeting, nil
+}
+
+// hijack takes a session's socket from the driver, or closes the session. After a slow write, the driver leaves a
+// goroutine that reads from the socket. It would swallow the next response, so it must end first.
+func hijack(ctx context.Context, conn *pgconn.PgConn) (*pgconn.HijackedConn, error) {
+	if err := conn.SyncConn(ctx); err != nil {
+		return nil, errors.Join(err, conn.Close(ctx))
+	}
+	raw, err := conn.Hijack()
+	if err != nil {
+		return nil, errors.Join(err, conn.Close(ctx))
+	}
+	return raw, nil
 }
 
 // probing is a connection whose read deadline applies to the first response only: a wake may take any time.
