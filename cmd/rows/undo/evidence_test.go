@@ -29,7 +29,7 @@ func (s stage) wantText(text string, parts ...string) {
 }
 
 func TestUpdateWithoutChange_Slow(t *testing.T) {
-	s := stage{t, recording.New(t, tablesLikeT("filled", "reloaded", "late"))}
+	s := stage{t, recording.New(t, tablesLikeT("filled", "reloaded", "late", "narrowed"))}
 	first := s.Commit("update t set v = 0; insert into t values (4, 4); update filled set v = 0; insert into reloaded values (4, 4)")
 	s.Commit("update t set v = 0 where id = 1")
 	second := s.Commit("update t set v = 5 where id = 1")
@@ -44,6 +44,15 @@ func TestUpdateWithoutChange_Slow(t *testing.T) {
 	s.Commit("update late set v = v where id in (2, 4)")
 	s.must(s.apply(planned, s.connect("")))
 	s.wantRows("late", "(1,10) (2,0) (3,) (4,4)")
+
+	// An update whose only change was lost with its column shows no more than one without a change.
+	inserted := s.Commit("insert into narrowed values (4, 4), (5, 5), (6, 6), (7, 7)")
+	s.Commit("update narrowed set v = 0 where id = 5")
+	s.Commit("alter table narrowed add w int; update narrowed set w = 0 where id = 6")
+	s.Commit("update narrowed set v = 0 where id = 4; alter table narrowed drop v, drop w")
+	_, text = applyUndo(t, s.Recording, undoOptions{Merge: true, SkipConflicts: true}, inserted.XID)
+	s.wantRows("narrowed", "(1) (2) (3) (4) (5) (6)")
+	s.wantText(text, "narrowed id=4: a later transaction updated the row")
 }
 
 func TestUpdateWithoutChangeInRebuild_Slow(t *testing.T) {

@@ -140,6 +140,8 @@ func (p *projection) refusal() []byte {
 		return onceEqualRowReason.text()
 	case state == rowlife.Pending && p.isDuplicated():
 		return equalRowReason.text()
+	case state == rowlife.Pending && p.hasUnmarkedUpdate():
+		return updatedReason.text()
 	case state == rowlife.Pending:
 		return p.migrationRefusal()
 	// The row is in conflict in all other states. These cases only choose the reason.
@@ -155,6 +157,15 @@ func (p *projection) refusal() []byte {
 		return replacedReason.text()
 	}
 	return p.goneReason().text()
+}
+
+// hasUnmarkedUpdate reports whether the undo would delete a row that another transaction has updated, although no
+// column has a mark of that, for example because the updated one was dropped. The update's author may want the row.
+func (p *projection) hasUnmarkedUpdate() bool {
+	if p.row.Action != plan.Delete || p.row.Writer == 0 {
+		return false
+	}
+	return !slices.ContainsFunc(p.marks, func(mark byte) bool { return mark&plan.MarkUnrevertible != 0 })
 }
 
 // writer returns the other transaction that is to blame for the row, or 0.

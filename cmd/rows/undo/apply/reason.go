@@ -37,6 +37,7 @@ const (
 )
 
 var (
+	updatedReason      = reason{codeUpdated, "a later transaction updated the row"}
 	restatedReason     = reason{codeUpdated, "a later transaction wrote the row again with the same values"}
 	reliedOnReason     = reason{codeUpdated, "an undo of other transactions relies on this change; select those too"}
 	replacedReason     = reason{codeReplaced, "a later transaction deleted the row that replaced it; if that was a cleanup, select it too"}
