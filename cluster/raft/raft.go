@@ -61,6 +61,9 @@ type Raft struct {
 	running   sync.WaitGroup
 	transfers transfers
 
+	closed       chan struct{} // closed once the library has stopped
+	reportClosed func()
+
 	diverged, forgotten             chan struct{}
 	reportDiverged, reportForgotten func() // close them
 }
@@ -141,6 +144,8 @@ func Start(o Options, machine *fsm.FSM) (r *Raft, err error) {
 
 // run starts the work that lasts until Close.
 func (r *Raft) run(w *witness, screened chan<- raft.RPC, ended <-chan struct{}) {
+	r.closed = make(chan struct{})
+	r.reportClosed = sync.OnceFunc(func() { close(r.closed) })
 	r.watchDivergence()
 	r.raft.RegisterObserver(r.rests.observer())
 	r.forgotten = make(chan struct{})
@@ -214,7 +219,7 @@ func (r *Raft) Apply(ctx context.Context, entry []byte) (fsm.Outcome, error) {
 		timeout = time.Until(d)
 	}
 	f := r.raft.Apply(entry, timeout)
-	if err := wait(ctx, f); err != nil {
+	if err := r.wait(ctx, f); err != nil {
 		return fsm.Outcome{}, leadership(err)
 	}
 	return f.Response().(fsm.Outcome), nil
@@ -222,7 +227,7 @@ func (r *Raft) Apply(ctx context.Context, entry []byte) (fsm.Outcome, error) {
 
 // Barrier waits until all previously committed entries are applied here. It must be called on the leader.
 func (r *Raft) Barrier(ctx context.Context) error {
-	return leadership(wait(ctx, r.raft.Barrier(transportTimeout)))
+	return leadership(r.wait(ctx, r.raft.Barrier(transportTimeout)))
 }
 
 // leadership marks errors after which another node must be asked. What was proposed may have been agreed all the same.
@@ -231,18 +236,6 @@ func leadership(err error) error {
 		return fmt.Errorf("%w: %w", ErrNotLeader, err)
 	}
 	return err
-}
-
-// wait waits for a future no longer than ctx allows.
-func wait(ctx context.Context, f raft.Future) error {
-	done := make(chan error, 1)
-	go func() { done <- f.Error() }() // ends with Raft at the latest
-	select {
-	case err := <-done:
-		return err
-	case <-ctx.Done():
-		return context.Cause(ctx)
-	}
 }
 
 // Leader returns the id of the node that leads, "" if none is known.
@@ -294,19 +287,19 @@ func (r *Raft) Servers() ([]Server, error) {
 func (r *Raft) Put(ctx context.Context, s Server) error {
 	id, address := raft.ServerID(s.ID), raft.ServerAddress(s.Address)
 	if s.Voter {
-		return leadership(wait(ctx, r.raft.AddVoter(id, address, 0, transportTimeout)))
+		return leadership(r.wait(ctx, r.raft.AddVoter(id, address, 0, transportTimeout)))
 	}
-	return leadership(wait(ctx, r.raft.AddNonvoter(id, address, 0, transportTimeout)))
+	return leadership(r.wait(ctx, r.raft.AddNonvoter(id, address, 0, transportTimeout)))
 }
 
 // Demote makes a node a nonvoter. It must be called on the leader.
 func (r *Raft) Demote(ctx context.Context, id string) error {
-	return leadership(wait(ctx, r.raft.DemoteVoter(raft.ServerID(id), 0, transportTimeout)))
+	return leadership(r.wait(ctx, r.raft.DemoteVoter(raft.ServerID(id), 0, transportTimeout)))
 }
 
 // Remove removes a node. It must be called on the leader.
 func (r *Raft) Remove(ctx context.Context, id string) error {
-	return leadership(wait(ctx, r.raft.RemoveServer(raft.ServerID(id), 0, transportTimeout)))
+	return leadership(r.wait(ctx, r.raft.RemoveServer(raft.ServerID(id), 0, transportTimeout)))
 }
 
 // Address returns this node's advertised Raft address.
@@ -317,6 +310,7 @@ func (r *Raft) Close() error {
 	r.stop()
 	r.running.Wait()
 	r.rests.close()
+	defer r.reportClosed()
 	return errors.Join(r.raft.Shutdown().Error(), r.transport.Close(), r.store.Close())
 }
 

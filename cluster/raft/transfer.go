@@ -63,7 +63,7 @@ func (r *Raft) transfer(ctx context.Context, candidates []Server, begin func() r
 	if r.Term() == r.transfers.failedIn {
 		return r.callElection(ctx, candidates)
 	}
-	err := wait(ctx, begin())
+	err := r.wait(ctx, begin())
 	if err != nil {
 		r.transfers.failedIn = r.Term()
 	}
@@ -75,7 +75,7 @@ func (r *Raft) transfer(ctx context.Context, candidates []Server, begin func() r
 func (r *Raft) callElection(ctx context.Context, candidates []Server) (err error) {
 	term := r.Term()
 	for _, s := range candidates {
-		err = wait(ctx, timeoutNow{r, s})
+		err = r.wait(ctx, timeoutNow{r, s})
 		if err == nil || ctx.Err() != nil {
 			break
 		}
