@@ -24,7 +24,7 @@ type FS struct {
 	dir         *overlay.Dir
 	o           Options
 	tag         uint32      // see inodeNumber
-	passthrough bool        // is worth trying
+	passthrough atomic.Bool // is worth trying
 	synced      atomic.Bool // the server has synced a file
 	callers     *callers
 	served      sync.WaitGroup // the servers of all mount points, and the functions of Go
@@ -70,10 +70,11 @@ func Mount(ctx context.Context, pages datadir.BlockReader, o Options) (*FS, erro
 		return nil, errors.Join(err, d.Close())
 	}
 	f := &FS{
-		dir: d, o: o, tag: tagOf(o.Label), passthrough: os.Geteuid() == 0 && o.Throttle == nil,
+		dir: d, o: o, tag: tagOf(o.Label),
 		trees: trees, wanted: newPeriod(ctx), mounted: newPeriod(context.WithoutCancel(ctx)),
 		callers: &callers{waiting: map[*caller]bool{}},
 	}
+	f.passthrough.Store(os.Geteuid() == 0 && o.Throttle == nil)
 	if err := f.serveAll(); err != nil {
 		f.detach()
 		f.wanted.end()

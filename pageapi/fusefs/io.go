@@ -78,7 +78,7 @@ func (t *tree) open(n *node, writable bool, out *fuse.OpenOut) {
 
 // registerBacking offers a file to the kernel for passthrough. It returns 0 if the overlay or the kernel refuses.
 func (t *tree) registerBacking(f *overlay.File) (id int32) {
-	if !t.fs.passthrough || t.isBuffered() || t.server.KernelSettings().Flags64()&fuse.CAP_PASSTHROUGH == 0 {
+	if !t.fs.passthrough.Load() || t.isBuffered() || t.server.KernelSettings().Flags64()&fuse.CAP_PASSTHROUGH == 0 {
 		return 0
 	}
 	err := f.Share(func(descriptor uintptr) error {

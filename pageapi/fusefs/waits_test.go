@@ -158,7 +158,7 @@ func TestTemporaryFilesLeaveTheReserve(t *testing.T) {
 	must(t, unix.Mount("tmpfs", f.Overlay, "tmpfs", 0, fmt.Sprint("size=", disk)))
 	t.Cleanup(func() { must(t, unix.Unmount(f.Overlay, unix.MNT_DETACH)) })
 	f.create(t)
-	f.fs.passthrough = false // as in an overlay that evicts
+	f.fs.passthrough.Store(false) // as in an overlay that evicts
 	must(t, os.MkdirAll(filepath.Dir(f.mounted(temporary)), 0o700))
 	file, err := os.Create(f.mounted(temporary))
 	must(t, err)
