@@ -5,7 +5,7 @@ import (
 	"context"
 	"net"
 	"path/filepath"
-	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -13,15 +13,26 @@ import (
 	"github.com/jackc/pgx/v5/pgproto3"
 )
 
-// slowFirstWrite returns late from its first write, as on a busy machine.
+// slowFirstWrite returns late from its first write, as on a busy machine: only once the driver has read the response in
+// the background, and has begun to read again.
 type slowFirstWrite struct {
 	net.Conn
-	once sync.Once
+	reads        atomic.Int32
+	readingAgain chan struct{}
+}
+
+func (c *slowFirstWrite) Read(b []byte) (int, error) {
+	if c.reads.Add(1) == 2 {
+		close(c.readingAgain)
+	}
+	return c.Conn.Read(b)
 }
 
 func (c *slowFirstWrite) Write(b []byte) (int, error) {
 	n, err := c.Conn.Write(b)
-	c.once.Do(func() { time.Sleep(200 * time.Millisecond) })
+	if err == nil {
+		<-c.readingAgain
+	}
 	return n, err
 }
 
@@ -34,7 +45,7 @@ func TestForwardedSessionAfterSlowLogin(t *testing.T) {
 	}
 	config.DialFunc = func(context.Context, string, string) (net.Conn, error) {
 		conn, err := net.Dial("unix", socket)
-		return &slowFirstWrite{Conn: conn}, err
+		return &slowFirstWrite{Conn: conn, readingAgain: make(chan struct{})}, err
 	}
 	conn, err := pgconn.ConnectConfig(t.Context(), config)
 	if err != nil {
