@@ -77,7 +77,8 @@ func dialEndpoint(ctx context.Context, address string, b *Branch, parameters map
 	}
 	greeting.messages = append(greeting.messages, notices...)
 	greeting.ready, _ = (&pgproto3.ReadyForQuery{TxStatus: raw.TxStatus}).Encode(nil)
-	return &link{endpoint: address, conn: raw.Conn, from: bufio.NewReader(raw.Conn), key: pgproto3.BackendKeyData{ProcessID: raw.PID, SecretKey: raw.SecretKey}}, greeting, nil
+	key := pgproto3.BackendKeyData{ProcessID: raw.PID, SecretKey: raw.SecretKey}
+	return &link{endpoint: address, conn: raw.Conn, from: bufio.NewReader(raw.Conn), key: key}, greeting, nil
 }
 
 // hijack takes a session's socket from the driver, or closes the session. After a slow write, the driver leaves a
