@@ -238,6 +238,27 @@ create_database() {
 	start_copy primary2
 }
 
+# record_holder notes which copy runs the database. If none does, the earlier record stays.
+record_holder() {
+	local name
+	for name in primary primary2; do
+		if alive "$name" && has_role holder "$name" >/dev/null 2>&1; then
+			echo "$name" >"$dir/holder"
+		fi
+	done
+}
+
+# resume_database starts the last holder first. The other copy would take over, which empties unlogged tables.
+resume_database() {
+	local holder=primary spare=primary2
+	if grep -qsx primary2 "$dir/holder"; then
+		holder=primary2 spare=primary
+	fi
+	start_copy "$holder"
+	await "$holder" "the database" is_serving "$holder"
+	start_copy "$spare"
+}
+
 move() {
 	local name old=primary new=primary2
 	has_limit || fail "only a primary with a limit can move; stop the cluster, and run: $0 start --disk 256MB"
@@ -255,6 +276,7 @@ move() {
 	start_copy "$old"
 	start_pgbench
 	echo "the primary runs in $copies/$new, within $(cat "$dir/limit")"
+	echo "connect with: psql '$(url)'"
 }
 
 # remove_mounts unmounts what a killed copy has left.
@@ -349,9 +371,7 @@ resume() {
 		await_node "$name"
 	done
 	if has_limit; then
-		start_copy primary
-		start_copy primary2
-		await primary "the database" sql 'SELECT 1'
+		resume_database
 	else
 		start_plain_primary
 	fi
@@ -428,8 +448,8 @@ introduce() {
 	start_pgbench
 	echo "pgbench began at LSN $lsn"
 
-	say "A page as it was at that LSN, from a node that stores it"
-	client page get pgbench_branches 0 --lsn "$lsn" --route
+	say "The beginning of a page as it was at that LSN, from a node that stores it"
+	client page get pgbench_branches 0 --lsn "$lsn" --route | sed -n 1,8p
 
 	say "The console"
 	console
@@ -442,6 +462,8 @@ Kill the node that answered, and read the page again:
   $0 kill NODE
   $everpage page get pgbench_branches 0 --lsn $lsn --route --server $(servers)
   $0 restart NODE
+So that commands such as status, doctor and changes reach these nodes, whichever is down:
+  export EVERPAGE_SERVER=$(servers)
 For a new link to the console:
   $0 console
 When you have finished (--keep keeps the database for the next start):
@@ -481,6 +503,7 @@ stop_processes() {
 		for name in "${nodes[@]}"; do # a server that waits for a page cannot exit
 			alive "$name" || ! { alive primary || alive primary2; } || (start_node "$name") || true
 		done
+		record_holder
 		for name in primary primary2; do
 			! has_role spare "$name" >/dev/null 2>&1 || terminate "$name" TERM # first, so that it does not take over
 		done

@@ -93,4 +93,22 @@ func TestLocalCluster_Slow(t *testing.T) {
 	if out, err := r.run("node1#", "pgrep -af '/tmp/[e]verpage-cluster'"); err == nil {
 		t.Errorf("processes are left:\n%s", out)
 	}
+	resumeAfterMove(t, r)
+}
+
+// resumeAfterMove checks that the copy which was stopped last continues. If the other one did, that would be a
+// take-over, which empties unlogged tables.
+func resumeAfterMove(t *testing.T, r *reader) {
+	r.must("node1#", "EVERPAGE_CLUSTER_SCALE=1 deploy/local-cluster.sh start --disk 256MB")
+	out := r.must("node1#", "deploy/local-cluster.sh move")
+	psql := regexp.MustCompile(`psql '.*'`).FindString(out)
+	if psql == "" {
+		t.Fatalf("move does not say how to connect:\n%s", out)
+	}
+	r.must("node1#", psql+" -c 'CREATE UNLOGGED TABLE scratch AS SELECT 4711 AS id'")
+	r.must("node1#", "deploy/local-cluster.sh stop --keep && deploy/local-cluster.sh stop --keep && deploy/local-cluster.sh start")
+	if out := r.must("node1#", psql+" -At -c 'TABLE scratch'"); strings.TrimSpace(out) != "4711" {
+		t.Errorf("the unlogged table has %q after a restart", out)
+	}
+	r.must("node1#", "deploy/local-cluster.sh stop")
 }
