@@ -5,6 +5,7 @@ package main
 
 import (
 	"context"
+	"errors"
 	"flag"
 	"fmt"
 	"os"
@@ -35,6 +36,9 @@ func main() {
 	d := &demo{ctx: ctx, binary: *binary, noMount: clone.CanMount()}
 	err := d.run()
 	d.cleanUp()
+	if err != nil && errors.Is(ctx.Err(), context.Canceled) {
+		err = errors.New("interrupted; the servers and files were removed")
+	}
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "demo:", err)
 		os.Exit(1)

@@ -111,7 +111,7 @@ var answeringNode = regexp.MustCompile(`; (node\d) .*answered`)
 
 // getPage prints the beginning of a page. It returns all of it, and the node that has answered.
 func (d *demo) getPage(at pg.LSN) (page, node string, _ error) {
-	const headerLines = 2
+	const printedLines = 6 // the header, and the row that is updated
 	args := []string{"page", "get", "orders", "0", "--lsn", at.String(), "--route"}
 	d.printCommand(args...)
 	r, err := d.quietly(0, args...)
@@ -123,7 +123,7 @@ func (d *demo) getPage(at pg.LSN) (page, node string, _ error) {
 		return "", "", fmt.Errorf("no node is named in %q", r.Stderr)
 	}
 	lines := strings.SplitAfter(r.Stdout, "\n")
-	printOutput(r.Stderr + strings.Join(lines[:min(headerLines, len(lines))], ""))
+	printOutput(r.Stderr + strings.Join(lines[:min(printedLines, len(lines))], ""))
 	return r.Stdout, route[1], nil
 }
 
