@@ -148,8 +148,19 @@ func (s *State) succeed(c command.Succession, timeline pg.TimelineID) error {
 }
 
 // moveServer gives the attached primary the address of a successor, unless it was detached meanwhile.
+//
+// The slots that are to be dropped on the attached primary get that address, too, as if the successor had kept the old one.
+// A replaced server may never respond again. If it does, its slots are known from the slot records.
 func (s *State) moveServer(to command.MovedServer) {
-	if to.Conninfo != "" && s.Follow.Conninfo != "" {
-		s.Follow.Conninfo, s.Follow.Primary = to.Conninfo, to.Primary
+	if to.Conninfo == "" || s.Follow.Conninfo == "" {
+		return
 	}
+	s.Left = slices.Clone(s.Left)
+	for i, l := range s.Left {
+		if l.Primary == s.Follow.Primary {
+			s.Left[i].Conninfo = to.Conninfo
+			s.Left[i].Primary = to.Primary
+		}
+	}
+	s.Follow.Conninfo, s.Follow.Primary = to.Conninfo, to.Primary
 }

@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"slices"
 	"testing"
 
 	"everpage/cluster/command"
@@ -123,6 +124,26 @@ func TestSuccessorsAddress(t *testing.T) {
 	l.must(fork)
 	if f := l.s.Follow; f.Successor != "" || f.Conninfo != "host=db2" {
 		t.Errorf("got %+v", f)
+	}
+}
+
+func TestLeftSlotsMoveToSuccessor(t *testing.T) {
+	l := upgraded(t)
+	l.must(&command.PutNode{ID: "a", Name: "n1", PageAddress: "h:1", Format: SuccessorFormat})
+	l.must(&command.PutNode{ID: "b", Name: "n2", PageAddress: "h:2", Format: SuccessorFormat})
+	elsewhere := LeftSlot{Slot: "older", Conninfo: "host=db0", Primary: "db0"}
+	l.s.Left = []LeftSlot{elsewhere}
+	l.must(&command.RemoveNode{ID: "b", Slot: "of_n2", Force: true})
+	begin := l.takeOver("x")
+	begin.Address = "db2:5432"
+	l.must(begin)
+	fork := l.forkTo("x")
+	fork.Server = command.MovedServer{Conninfo: "host=db2", Primary: "db2"}
+	l.must(fork)
+
+	want := []LeftSlot{elsewhere, {Slot: "of_n2", Conninfo: "host=db2", Primary: "db2"}}
+	if !slices.Equal(l.s.Left, want) {
+		t.Errorf("got %+v, want %+v", l.s.Left, want)
 	}
 }
 
