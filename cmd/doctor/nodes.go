@@ -108,7 +108,7 @@ func replicas(r *Report) (list []Fault) {
 		toDead += n.JoiningShards
 		if n.JoiningShards > 0 {
 			list = append(list, Fault{
-				Fault: fmt.Sprintf("%d copies of shards to node %s cannot go on", n.JoiningShards, n.Name), warning: true,
+				Fault: fmt.Sprintf("shards cannot be copied to node %s (%d remaining)", n.Name, n.JoiningShards), warning: true,
 				Cause: "the node is down", Cure: startIt, follows: []outage{{aNode, n.Name}},
 			})
 		}

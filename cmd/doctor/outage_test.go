@@ -68,7 +68,7 @@ func TestOneCauseIsOneFault(t *testing.T) {
 		{"the target of copies", func(r *Report) {
 			killSecond(r)
 			r.Status.Nodes[1].FullShards, r.Status.Nodes[1].JoiningShards, r.Status.JoiningReplicas = 0, 4, 4
-		}, dead + missing + " [4 copies of shards to node node2 cannot go on]", "start it again"},
+		}, dead + missing + " [shards cannot be copied to node node2 (4 remaining)]", "start it again"},
 		{"the node that verified the backup", func(r *Report) {
 			killSecond(r)
 			first(r).Health.VerifiedUs = 0
