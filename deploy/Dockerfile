@@ -5,7 +5,7 @@
 # docs/containers.md says how to run them.
 ARG PG_MAJOR=18
 ARG POSTGRES_IMAGE=postgres:${PG_MAJOR}-trixie
-FROM golang:1.26-bookworm AS build
+FROM golang:1.27-bookworm AS build
 WORKDIR /src
 COPY go.mod go.sum ./
 RUN go mod download

@@ -10,7 +10,7 @@ import (
 
 // released is a small module with one of everything that is promised.
 var released = map[string]string{
-	"go.mod": "module everpage\ngo 1.26\n",
+	"go.mod": "module everpage\ngo 1.27\n",
 	"wal/wal.go": `package wal
 type Record struct{ Length int }
 func (r *Record) End(start int) int { return start + r.Length }

@@ -82,10 +82,11 @@ func (r *request) landlock(v view) error {
 	}
 	switch {
 	case abi >= linksSince && r.Namespaces:
-		attr.Access_fs = unix.LANDLOCK_ACCESS_FS_MAKE_SYM | unix.LANDLOCK_ACCESS_FS_REFER
+		attr.Handled_access_fs = unix.LANDLOCK_ACCESS_FS_MAKE_SYM | unix.LANDLOCK_ACCESS_FS_REFER
 	case abi >= filesSince:
-		if attr.Access_fs = fileRights; abi >= socketsSince {
-			attr.Access_fs |= resolveUnix
+		attr.Handled_access_fs = fileRights
+		if abi >= socketsSince {
+			attr.Handled_access_fs |= resolveUnix
 		}
 	}
 	if attr == (unix.LandlockRulesetAttr{}) {
@@ -96,8 +97,8 @@ func (r *request) landlock(v view) error {
 		return errno
 	}
 	defer unix.Close(int(ruleset))
-	if attr.Access_fs != 0 {
-		if err := r.allowPaths(v, ruleset, attr.Access_fs); err != nil {
+	if attr.Handled_access_fs != 0 {
+		if err := r.allowPaths(v, ruleset, attr.Handled_access_fs); err != nil {
 			return err
 		}
 	}
