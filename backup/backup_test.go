@@ -67,7 +67,7 @@ func newWorld(t *testing.T, seed uint64) *world {
 	w := &world{t: t, rng: rand.New(rand.NewPCG(seed, 5)), s: openStore(t), lsn: firstLSN}
 	for rel := range pg.Oid(3) {
 		for block := range pg.BlockNumber(worldBlocks) {
-			w.keys = append(w.keys, pg.PageKey{RelFork: pg.RelFork{RelFileLocator: pg.RelFileLocator{Spc: pg.DefaultTablespace, DB: 5, Rel: 16384 + rel}}, Block: block})
+			w.keys = append(w.keys, pg.PageKey{Spc: pg.DefaultTablespace, DB: 5, Rel: 16384 + rel, Block: block})
 		}
 	}
 	return w
@@ -180,7 +180,7 @@ func (w *world) compareChanges(s *chunk.Store, src chunk.ChangeSource, hi pg.LSN
 		}
 		err := s.ChangedBlocks(w.t.Context(), q, func(file pg.RelFileLocator, first pg.BlockNumber, n uint32) error {
 			for i := range n {
-				got[pg.PageKey{RelFork: pg.RelFork{RelFileLocator: file}, Block: first + i}] = true
+				got[pg.PageKey{RelFileLocator: file, Block: first + i}] = true
 			}
 			return nil
 		})

@@ -29,7 +29,7 @@ func benchStore(b testing.TB, compression *block.CompressionProfile) *Store {
 }
 
 func benchKey(i uint32) pg.PageKey {
-	return pg.PageKey{RelFork: pg.RelFork{RelFileLocator: pg.RelFileLocator{Spc: 1663, DB: 5, Rel: 16384 + i%7}}, Block: i / 7}
+	return pg.PageKey{Spc: 1663, DB: 5, Rel: 16384 + i%7, Block: i / 7}
 }
 
 // tuple fills a delta as a heap insert looks: ids that count, text that repeats, some noise.

@@ -70,7 +70,7 @@ func (x *world) sameChanges(q ChangeQuery) error {
 	}
 	err := x.s.ChangedBlocks(context.Background(), q, func(file pg.RelFileLocator, first pg.BlockNumber, n uint32) error {
 		for i := range n {
-			k := pg.PageKey{RelFork: pg.RelFork{RelFileLocator: file}, Block: first + i}
+			k := pg.PageKey{RelFileLocator: file, Block: first + i}
 			delete(must, k)
 			allowed := may[k] || q.WholeChunks || trustsLists(q)
 			if !asked(k) || !allowed {
@@ -182,7 +182,7 @@ func TestChangedBlocksUsesLists(t *testing.T) {
 			t.Fatal(err)
 		}
 		for block := part[0]; block < part[1]; block++ {
-			key := pg.PageKey{RelFork: pg.RelFork{RelFileLocator: file}, Block: block}
+			key := pg.PageKey{RelFileLocator: file, Block: block}
 			if err := w.Delta(key, lsn(block), Origin{}, BaseInit, make([]byte, 8)); err != nil {
 				t.Fatal(err)
 			}

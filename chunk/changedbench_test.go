@@ -39,7 +39,7 @@ func benchmarkChangedBlocks(b *testing.B, pages, versions, nth int) {
 	page.SetUpper(pg.PageHeaderSize)
 	file := pg.RelFileLocator{Spc: pg.DefaultTablespace, DB: 5, Rel: 16384}
 	write := func(block int, lsn pg.LSN, image bool) {
-		key := pg.PageKey{RelFork: pg.RelFork{RelFileLocator: file}, Block: pg.BlockNumber(block)}
+		key := pg.PageKey{RelFileLocator: file, Block: pg.BlockNumber(block)}
 		if image {
 			err = w.Image(key, lsn, Origin{}, page)
 		} else {

@@ -161,7 +161,7 @@ func TestCutOffSizesAreCollected(t *testing.T) {
 	rng := rand.New(rand.NewPCG(randtest.Seed(t), 26))
 	x := newTwins(t, rng)
 	a, b := x.nodes[0], x.nodes[1]
-	fork := pg.RelFork{RelFileLocator: pg.RelFileLocator{Spc: 1663, DB: 5, Rel: 16384}}
+	fork := pg.RelFork{Spc: 1663, DB: 5, Rel: 16384}
 	add := func(ops ...op) {
 		r := record{start: a.g.lsn, lsn: a.g.lsn + 8}
 		a.g.lsn += 8

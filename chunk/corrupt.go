@@ -123,8 +123,7 @@ func (s *Store) Scrub(ctx context.Context, branch uint32, report func(shard plac
 		}
 		lo, hi := format.ShardRange(branch, shard)
 		err := s.scrub(ctx, lo, hi)
-		var corrupt *CorruptError
-		if errors.As(err, &corrupt) {
+		if corrupt, ok := errors.AsType[*CorruptError](err); ok {
 			s.markCorrupt(corrupt)
 			report(shard, err)
 		} else if err != nil {

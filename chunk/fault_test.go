@@ -337,7 +337,7 @@ func TestReserve(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer w.Close()
-	if err := w.Create(pg.RelFork{RelFileLocator: pg.RelFileLocator{Spc: 1663, DB: 5, Rel: 1}}, 8); err != nil {
+	if err := w.Create(pg.RelFork{Spc: 1663, DB: 5, Rel: 1}, 8); err != nil {
 		t.Fatal(err)
 	}
 	if err := w.Commit(Progress{Start: 8, Consistent: 8, Readable: 8, Resume: 8}); err != nil {

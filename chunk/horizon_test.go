@@ -79,8 +79,8 @@ type handmade struct {
 	s *Store
 }
 
-var pageK, pageJ = pg.PageKey{RelFork: pg.RelFork{RelFileLocator: pg.RelFileLocator{Spc: 1663, DB: 5, Rel: 100}}, Block: 3}, pg.PageKey{
-	RelFork: pg.RelFork{RelFileLocator: pg.RelFileLocator{Spc: 1663, DB: 5, Rel: 200}}, Block: 4}
+var pageK, pageJ = pg.PageKey{Spc: 1663, DB: 5, Rel: 100, Block: 3}, pg.PageKey{
+	Spc: 1663, DB: 5, Rel: 200, Block: 4}
 
 func newHandmade(t testing.TB) *handmade {
 	s, err := Open(testOptions(vfs.NewMem()))

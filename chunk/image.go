@@ -200,8 +200,7 @@ func (t *tableWriter) forward(r *reader, view *view, b *branchState, key pg.Page
 
 // unlessCorrupt suppresses a *CorruptError. A corrupt old version must not block a flush; reads will report it.
 func unlessCorrupt(err error) error {
-	var corrupt *CorruptError
-	if errors.As(err, &corrupt) {
+	if _, ok := errors.AsType[*CorruptError](err); ok {
 		return nil
 	}
 	return err

@@ -60,7 +60,7 @@ func nestedIn(t testing.TB, s *Store) *nested {
 }
 
 func (n *nested) page(block uint32) pg.PageKey {
-	return pg.PageKey{RelFork: pg.RelFork{RelFileLocator: pg.RelFileLocator{Spc: n.dir.Spc, DB: n.dir.DB, Rel: 100}}, Block: block}
+	return pg.PageKey{Spc: n.dir.Spc, DB: n.dir.DB, Rel: 100, Block: block}
 }
 
 // copy makes the database one that is a copy of what it was.

@@ -105,7 +105,7 @@ const lostReason = "a record that can't be redone changed the size of the relati
 // Relations calls fn for each relation fork that exists at an LSN, in key order, starting at from.
 func (s *Store) Relations(ctx context.Context, branch uint32, at pg.LSN, from pg.RelFork, fn func(fork pg.RelFork, blocks uint32) error) error {
 	if from.Spc == 0 {
-		from = pg.RelFork{RelFileLocator: pg.RelFileLocator{Spc: 1}}
+		from = pg.RelFork{Spc: 1}
 	}
 	return s.forks(ctx, branch, at, format.SizePrefix(branch, from), format.MakePrefix(format.ClassSize, branch+1, 0, 0, 0, 0, 0), fn)
 }

@@ -88,7 +88,7 @@ func getSize(lsn pg.LSN, v []byte) (e sizeEntry, err error) {
 // tablespace 0, database = the SLRU, relation = the segment.
 func forkOf(k pg.PageKey) (pg.RelFork, uint32) {
 	if k.Spc == 0 {
-		f := pg.RelFork{RelFileLocator: pg.RelFileLocator{DB: k.DB, Rel: k.Block / pg.SLRUPagesPerSegment}}
+		f := pg.RelFork{DB: k.DB, Rel: k.Block / pg.SLRUPagesPerSegment}
 		return f, k.Block % pg.SLRUPagesPerSegment
 	}
 	return k.RelFork, k.Block

@@ -65,7 +65,7 @@ func openWriter(t testing.TB, opt Options) (*Store, *Writer) {
 
 // testPage is a page of one relation, in any database.
 func testPage(db, block uint32) pg.PageKey {
-	return pg.PageKey{RelFork: pg.RelFork{RelFileLocator: pg.RelFileLocator{Spc: 1663, DB: db, Rel: 16384}}, Block: block}
+	return pg.PageKey{Spc: 1663, DB: db, Rel: 16384, Block: block}
 }
 
 func newWorld(t testing.TB, rng *rand.Rand) *world {
@@ -332,7 +332,7 @@ func (x *world) compareAt(lsn pg.LSN) {
 		if err == nil {
 			err = x.s.SLRUSegments(testBranch, slru, lsn, func(segment, pages uint32) error {
 				rels++
-				if w, ok := want[pg.RelFork{RelFileLocator: pg.RelFileLocator{DB: uint32(slru), Rel: segment}}]; !ok || w != pages {
+				if w, ok := want[pg.RelFork{DB: uint32(slru), Rel: segment}]; !ok || w != pages {
 					return fmt.Errorf("%s segment %d has %d pages, want %d %v", slru, segment, pages, w, ok)
 				}
 				return nil

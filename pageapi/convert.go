@@ -20,7 +20,7 @@ func relFromWire(r *pb.RelFork) (pg.RelFork, error) {
 	if r.Fork > uint32(pg.InitFork) {
 		return pg.RelFork{}, errFork(r.Fork)
 	}
-	rel := pg.RelFork{RelFileLocator: pg.RelFileLocator{Spc: r.Spc, DB: r.Db, Rel: r.Rel}, Fork: pg.ForkNumber(r.Fork)}
+	rel := pg.RelFork{Spc: r.Spc, DB: r.Db, Rel: r.Rel, Fork: pg.ForkNumber(r.Fork)}
 	return rel, checkFork(rel)
 }
 
@@ -43,7 +43,7 @@ func ChunkFromWire(r *pb.RelFork, segment uint32) placement.Chunk {
 	if r == nil {
 		return placement.Chunk{}
 	}
-	return placement.Chunk{Segment: segment, RelFork: pg.RelFork{RelFileLocator: pg.RelFileLocator{Spc: r.Spc, DB: r.Db, Rel: r.Rel}, Fork: pg.ForkNumber(r.Fork)}}
+	return placement.Chunk{Segment: segment, Spc: r.Spc, DB: r.Db, Rel: r.Rel, Fork: pg.ForkNumber(r.Fork)}
 }
 
 func positionToWire(p Position) *pb.Position {

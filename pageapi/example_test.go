@@ -57,7 +57,7 @@ func ExampleClient_Resolve() {
 		log.Fatal(err)
 	}
 	at := pageapi.Position{Branch: target.Branch, LSN: target.LSN}
-	fork := pg.RelFork{RelFileLocator: pg.RelFileLocator{Spc: pg.DefaultTablespace, DB: 5, Rel: 16384}}
+	fork := pg.RelFork{Spc: pg.DefaultTablespace, DB: 5, Rel: 16384}
 	blocks, _, err := client.RelSize(ctx, at, fork)
 	if err != nil {
 		log.Fatal(err)
@@ -76,7 +76,7 @@ func ExampleCodeOf() {
 	}
 	defer client.Close()
 
-	fork := pg.RelFork{RelFileLocator: pg.RelFileLocator{Spc: pg.DefaultTablespace, DB: 5, Rel: 16384}}
+	fork := pg.RelFork{Spc: pg.DefaultTablespace, DB: 5, Rel: 16384}
 	batch := []pageapi.Request{
 		{Rel: fork, Blocks: []pg.BlockNumber{1}, Dst: make([]byte, pg.BlockSize)},
 		{Rel: fork, Blocks: []pg.BlockNumber{99}, Dst: make([]byte, pg.BlockSize)},

@@ -41,7 +41,7 @@ type fakePages struct {
 	damage   atomic.Uint32                 // a damaged block that this node knows of; 0: none
 }
 
-var testRel = pg.RelFork{RelFileLocator: pg.RelFileLocator{Spc: 1663, DB: 5, Rel: 16384}}
+var testRel = pg.RelFork{Spc: 1663, DB: 5, Rel: 16384}
 
 func (f *fakePages) hang(ctx context.Context) error {
 	if c := f.hung.Load(); c != nil {

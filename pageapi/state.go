@@ -41,7 +41,7 @@ func stateToWire(st *ClusterState) (*pb.GetClusterStateResponse, error) {
 func damageFromWire(w []*pb.Damage) (list []Damage) {
 	for _, d := range w {
 		r := d.GetRel() // may be an SLRU's, which relFromWire refuses
-		rel := pg.RelFork{RelFileLocator: pg.RelFileLocator{Spc: r.GetSpc(), DB: r.GetDb(), Rel: r.GetRel()}, Fork: pg.ForkNumber(r.GetFork())}
+		rel := pg.RelFork{Spc: r.GetSpc(), DB: r.GetDb(), Rel: r.GetRel(), Fork: pg.ForkNumber(r.GetFork())}
 		list = append(list, Damage{Key: pg.PageKey{RelFork: rel, Block: d.Block}, Since: pg.LSN(d.Since), Reason: d.Reason})
 	}
 	return list

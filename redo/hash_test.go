@@ -227,7 +227,7 @@ func TestHashLayouts(t *testing.T) {
 // Pitfall: pages that hash records only lock don't change.
 func TestHashLockedPages(t *testing.T) {
 	key := func(b pg.BlockNumber) pg.PageKey {
-		return pg.PageKey{RelFork: pg.RelFork{RelFileLocator: pg.RelFileLocator{Spc: 1663, DB: 5, Rel: 16384}}, Block: b}
+		return pg.PageKey{Spc: 1663, DB: 5, Rel: 16384, Block: b}
 	}
 	img := haPage(t, 1, 2, 3, lhBucketPage)
 	for _, op := range []uint8{hashMovePageContents, hashSqueezePage, hashDelete} {

@@ -14,7 +14,7 @@ import (
 	"everpage/wal/pg"
 )
 
-var heapRel = pg.RelFork{RelFileLocator: pg.RelFileLocator{Spc: 1663, DB: 5, Rel: 16384}}
+var heapRel = pg.RelFork{Spc: 1663, DB: 5, Rel: 16384}
 
 func heapKey(block pg.BlockNumber) pg.PageKey { return pg.PageKey{RelFork: heapRel, Block: block} }
 

@@ -205,7 +205,7 @@ func TestOrigin(t *testing.T) {
 func TestSequence(t *testing.T) {
 	tuple := bytes.Repeat([]byte{0xAB}, 53)
 	rec := record(15, wal.RmSequence, 0x00, 700, someRel, tuple)
-	rec.Blocks = []wal.Block{{WillInit: true, PageKey: pg.PageKey{RelFork: pg.RelFork{RelFileLocator: someRel}}}}
+	rec.Blocks = []wal.Block{{WillInit: true, RelFileLocator: someRel}}
 	ch := extracted(t, rec, &ControlState{})
 	if len(ch.Pages) != 1 || ch.Pages[0].Kind != KindInit {
 		t.Fatalf("%+v", ch.Pages)
@@ -240,7 +240,7 @@ func checkSequenceMask(t *testing.T, p pg.Page, key pg.PageKey) {
 }
 
 func TestHintWithoutImage(t *testing.T) {
-	key := pg.PageKey{RelFork: pg.RelFork{RelFileLocator: someRel}, Block: 3}
+	key := pg.PageKey{RelFileLocator: someRel, Block: 3}
 	rec := record(15, wal.RmXLOG, 0xA0, 0)
 	rec.Blocks = []wal.Block{{PageKey: key}}
 	if ch := extracted(t, rec, &ControlState{}); len(ch.Pages) != 0 {

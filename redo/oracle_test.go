@@ -214,7 +214,7 @@ func (r *replayer) forget(gone func(pg.PageKey) bool) {
 	maps.DeleteFunc(r.damaged, func(k pg.PageKey, _ error) bool { return gone(k) })
 	maps.DeleteFunc(r.invalid, func(k pg.PageKey, _ string) bool { return gone(k) })
 	maps.DeleteFunc(r.extra, func(b vmBit, _ string) bool {
-		return gone(pg.PageKey{RelFork: pg.RelFork{RelFileLocator: b.rel}, Block: b.heap})
+		return gone(pg.PageKey{RelFileLocator: b.rel, Block: b.heap})
 	})
 }
 

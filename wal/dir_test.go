@@ -219,8 +219,7 @@ func TestFlippedBytesAreFound(t *testing.T) {
 		data[at] ^= bit
 		n, err := outcome(newReader(t, src, wal.ReaderOptions{End: w.End(), History: &wal.History{Timeline: 1}}, w.Base()), w.want)
 		data[at] ^= bit
-		var corrupt *wal.CorruptError
-		if errors.As(err, &corrupt) {
+		if corrupt, ok := errors.AsType[*wal.CorruptError](err); ok {
 			// A wrong length is noticed on the next page.
 			if corrupt.LSN < w.Base() || corrupt.LSN > w.Base()+pg.LSN(at)+pg.BlockSize {
 				t.Fatalf("byte at %s flipped, complaint about %s", w.Base()+pg.LSN(at), corrupt.LSN)

@@ -13,7 +13,7 @@ import (
 func record(end pg.LSN, length int, rels ...uint32) *wal.Record {
 	r := &wal.Record{Rmgr: wal.RmHeap, End: end, TotalLength: uint32(length)}
 	for i, rel := range rels {
-		r.Blocks = append(r.Blocks, wal.Block{ID: uint8(i), PageKey: pg.PageKey{RelFork: pg.RelFork{RelFileLocator: pg.RelFileLocator{Spc: 1663, DB: 5, Rel: rel}}}})
+		r.Blocks = append(r.Blocks, wal.Block{ID: uint8(i), Spc: 1663, DB: 5, Rel: rel})
 	}
 	return r
 }

@@ -11,7 +11,7 @@ import (
 // A filter of every tenth page of a relation accepts those, and few of the others, however small the relation is.
 func TestFilterRejectsNeighbours(t *testing.T) {
 	key := func(block int) []byte {
-		p := PagePrefix(1, 7, pg.PageKey{RelFork: pg.RelFork{RelFileLocator: pg.RelFileLocator{Spc: 1663, DB: 5, Rel: 16384}}, Block: uint32(block)})
+		p := PagePrefix(1, 7, pg.PageKey{Spc: 1663, DB: 5, Rel: 16384, Block: uint32(block)})
 		return p[:]
 	}
 	for _, blocks := range []int{2000, 20_000, pg.SegmentBlocks} {

@@ -25,7 +25,7 @@ func fill(r *Table, seed uint64) []*object {
 	random := rand.New(rand.NewPCG(seed, 0))
 	var objects []*object
 	for i := range uint32(300) {
-		key := pg.PageKey{RelFork: pg.RelFork{RelFileLocator: pg.RelFileLocator{Spc: 1663, DB: i % 3, Rel: i}}, Block: i % 7}
+		key := pg.PageKey{Spc: 1663, DB: i % 3, Rel: i, Block: i % 7}
 		objects = append(objects, &object{prefix: format.PagePrefix(1, 0, key)})
 		if i%10 == 0 {
 			objects = append(objects, &object{prefix: format.SizePrefix(1, key.RelFork)})

@@ -129,8 +129,7 @@ func (d *digest) moment(at pg.LSN) error {
 
 func (d *digest) one(key pg.PageKey, at pg.LSN) error {
 	err := d.store.Page(d.ctx, d.branch, key, at, d.page)
-	var damaged *chunk.DamagedError
-	if errors.As(err, &damaged) {
+	if damaged, ok := errors.AsType[*chunk.DamagedError](err); ok {
 		d.text('D', []byte(damaged.Error()))
 		return nil
 	}

@@ -240,8 +240,7 @@ func (f *final) block(key pg.PageKey, size uint32, theirs pg.Page) error {
 	if key.Block >= size {
 		clear(ours)
 	} else if err := f.pages.Page(f.ctx, key, ours); err != nil {
-		var damaged *chunk.DamagedError
-		if errors.As(err, &damaged) {
+		if _, ok := errors.AsType[*chunk.DamagedError](err); ok {
 			f.report.Damaged++
 			return nil
 		}
@@ -379,8 +378,7 @@ func (f *final) surplus(fork pg.RelFork, theirs, ours uint32) error {
 	for b := theirs; b < ours; b++ {
 		key := pg.PageKey{RelFork: fork, Block: b}
 		if err := f.pages.Page(f.ctx, key, page); err != nil {
-			var damaged *chunk.DamagedError
-			if errors.As(err, &damaged) {
+			if _, ok := errors.AsType[*chunk.DamagedError](err); ok {
 				f.report.Damaged++
 				continue
 			}

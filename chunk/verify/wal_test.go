@@ -215,8 +215,7 @@ func TestTruncatedWAL(t *testing.T) {
 	t.Run("in its middle", func(t *testing.T) {
 		dir := cut(t, func(n uint64) bool { return n != size.Number(p.start) })
 		_, err := verify.Run(t.Context(), verify.Options{Base: files.Base, WAL: dir})
-		var corrupt *wal.CorruptError
-		if !errors.As(err, &corrupt) {
+		if _, ok := errors.AsType[*wal.CorruptError](err); !ok {
 			t.Errorf("got %v for WAL with a hole, want it told as corrupt", err)
 		}
 		t.Log(err)

@@ -101,7 +101,7 @@ func pack(e Entry) record {
 
 func (r *record) key() Key {
 	return Key{r.branch, placement.Chunk{
-		RelFork: pg.RelFork{RelFileLocator: pg.RelFileLocator{Spc: pg.Oid(r.spc), DB: pg.Oid(r.db), Rel: pg.Oid(r.rel)}, Fork: pg.ForkNumber(r.fork)}, Segment: r.segment}}
+		Spc: pg.Oid(r.spc), DB: pg.Oid(r.db), Rel: pg.Oid(r.rel), Fork: pg.ForkNumber(r.fork), Segment: r.segment}}
 }
 
 func (r *record) entry() Entry {

@@ -17,7 +17,7 @@ import (
 )
 
 func key(branch uint32, rel, segment uint32) Key {
-	return Key{branch, placement.Chunk{RelFork: pg.RelFork{RelFileLocator: pg.RelFileLocator{Spc: 1663, DB: 5, Rel: pg.Oid(rel)}}, Segment: segment}}
+	return Key{branch, placement.Chunk{Spc: 1663, DB: 5, Rel: pg.Oid(rel), Segment: segment}}
 }
 
 func anyEntry(t *rapid.T) Entry {

@@ -182,8 +182,7 @@ func (f *FSM) Snapshot() (raft.FSMSnapshot, error) { return snapshot{f.State()},
 func (f *FSM) Restore(r io.ReadCloser) error {
 	defer r.Close()
 	s, err := Read(r)
-	var unknown *command.UnknownError
-	if errors.As(err, &unknown) {
+	if _, ok := errors.AsType[*command.UnknownError](err); ok {
 		f.fail(err)
 		return nil
 	}

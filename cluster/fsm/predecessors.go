@@ -118,10 +118,6 @@ func successorTimelines(s *State) (timelines []pg.TimelineID) {
 
 // takeOverIn returns the ID of a take-over with which the reason for a timeline ends, or "": see datadir.Purpose.
 func takeOverIn(reason string) string {
-	const mark = "take-over "
-	at := strings.LastIndex(reason, mark)
-	if at < 0 {
-		return ""
-	}
-	return reason[at+len(mark):]
+	_, id, _ := strings.CutLast(reason, "take-over ")
+	return id
 }

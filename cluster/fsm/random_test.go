@@ -30,8 +30,7 @@ func entryOf(kind uint64, body string) []byte {
 func kinds(t *testing.T) (list []command.Command) {
 	for kind := uint64(1); ; kind++ {
 		c, err := command.Decode(entryOf(kind, "{}"))
-		var unknown *command.UnknownError
-		if errors.As(err, &unknown) {
+		if _, ok := errors.AsType[*command.UnknownError](err); ok {
 			return list
 		}
 		if err != nil {

@@ -76,7 +76,7 @@ type Finder struct {
 // NewFinder creates a Finder. segmentBlocks is the cluster's segment size in blocks.
 func NewFinder(segmentBlocks, shards uint32) *Finder {
 	f := &Finder{segmentBlocks: segmentBlocks, shards: shards}
-	f.recent[0].shard = ShardOf(Chunk{RelFork: pg.RelFork{RelFileLocator: pg.RelFileLocator{Spc: 1}}}, shards) // an unused entry says relation 0, segment 0
+	f.recent[0].shard = ShardOf(Chunk{Spc: 1}, shards) // an unused entry says relation 0, segment 0
 	return f
 }
 

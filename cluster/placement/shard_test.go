@@ -7,7 +7,7 @@ import (
 )
 
 func rel(spc, db, rel pg.Oid, fork pg.ForkNumber) pg.RelFork {
-	return pg.RelFork{RelFileLocator: pg.RelFileLocator{Spc: spc, DB: db, Rel: rel}, Fork: fork}
+	return pg.RelFork{Spc: spc, DB: db, Rel: rel, Fork: fork}
 }
 
 // The hash is a format: these values may never change.

@@ -206,8 +206,7 @@ func (r *Raft) Apply(ctx context.Context, entry []byte) (fsm.Outcome, error) {
 	}
 	if r.Leads() { // else what is here may be old
 		err := r.machine.Admit(entry)
-		var refused *fsm.RejectedError
-		if errors.As(err, &refused) {
+		if refused, ok := errors.AsType[*fsm.RejectedError](err); ok {
 			return fsm.Outcome{Refused: refused.Reason}, nil
 		}
 		if err != nil {

@@ -218,8 +218,8 @@ func lastLines(path string) string {
 					text += ": " + strings.TrimSpace(why)
 				}
 				for _, more := range lines[i+1:] {
-					if at := strings.Index(more, "HINT:"); at >= 0 {
-						text += "; " + strings.TrimSpace(more[at+len("HINT:"):])
+					if _, after, ok := strings.Cut(more, "HINT:"); ok {
+						text += "; " + strings.TrimSpace(after)
 					}
 				}
 				return text

@@ -52,7 +52,7 @@ func (c *Clone) prefetch(ctx context.Context, src datadir.BlockReader) (wait fun
 	var reads sync.WaitGroup
 	read := func(tablespace, database pg.Oid, catalogs []pg.Oid) {
 		for _, catalog := range catalogs {
-			fork := pg.RelFork{RelFileLocator: pg.RelFileLocator{Spc: tablespace, DB: database, Rel: catalog}}
+			fork := pg.RelFork{Spc: tablespace, DB: database, Rel: catalog}
 			reads.Go(func() { _ = src.ReadBlocks(ctx, fork, 0, c.LSN, make([]byte, pg.BlockSize)) })
 		}
 	}

@@ -33,12 +33,12 @@ stored on the replicas of its shard, unless it has been given replicas of its ow
 // chunkOf finds a chunk by REL[.SEGMENT]. No part of a name begins with a digit, so a number at the end is the segment's.
 func chunkOf(ctx context.Context, g *globals, rel *relFlags, text string) (*pb.ChunkName, error) {
 	segment := uint64(0)
-	if i := strings.LastIndexByte(text, '.'); i >= 0 && i+1 < len(text) && strings.Trim(text[i+1:], "0123456789") == "" {
+	if name, digits, _ := strings.CutLast(text, "."); digits != "" && strings.Trim(digits, "0123456789") == "" {
 		var err error
-		if segment, err = strconv.ParseUint(text[i+1:], 10, 32); err != nil {
-			return nil, usageError{fmt.Errorf("segment number %s is out of range", text[i+1:])}
+		if segment, err = strconv.ParseUint(digits, 10, 32); err != nil {
+			return nil, usageError{fmt.Errorf("segment number %s is out of range", digits)}
 		}
-		text = text[:i]
+		text = name
 	}
 	which, err := rel.parse(text)
 	if err != nil {

@@ -64,7 +64,7 @@ func newEvictor(t *testing.T, node fakeNode, role pageapi.MountRole) *evictor {
 }
 
 // table is the only relation that a fakeNode may have.
-var table = pg.RelFork{RelFileLocator: pg.RelFileLocator{Spc: pg.GlobalTablespace, Rel: 16384}}
+var table = pg.RelFork{Spc: pg.GlobalTablespace, Rel: 16384}
 
 const tablePath = "global/16384"
 

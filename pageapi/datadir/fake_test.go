@@ -43,7 +43,7 @@ func newFake(m pg.Major) *fake {
 }
 
 func (s *fake) add(rel pg.Oid, f pg.ForkNumber, blocks pg.BlockNumber) {
-	s.relations = append(s.relations, Relation{RelFork: pg.RelFork{RelFileLocator: pg.RelFileLocator{Spc: pg.DefaultTablespace, DB: 5, Rel: rel}, Fork: f}, Blocks: blocks})
+	s.relations = append(s.relations, Relation{Spc: pg.DefaultTablespace, DB: 5, Rel: rel, Fork: f, Blocks: blocks})
 }
 
 func fakeState(n int) []byte {

@@ -63,7 +63,7 @@ func TestHints(t *testing.T) {
 		le.PutUint16(page[at+20:], c.mask)
 		page.SetPruneXID(committed)
 		got := make(pg.Page, pg.BlockSize)
-		fork := pg.RelFork{RelFileLocator: pg.RelFileLocator{Spc: pg.DefaultTablespace, DB: 5, Rel: max(c.rel, 1259)}}
+		fork := pg.RelFork{Spc: pg.DefaultTablespace, DB: 5, Rel: max(c.rel, 1259)}
 		err := NewHinter(hintPages{page}).ReadBlocks(t.Context(), fork, 0, 1, got)
 		le.PutUint16(page[at+20:], c.mask|c.added)
 		if c.special == 0 && c.rel == 0 { // other access methods, such as GIN, store data in the field

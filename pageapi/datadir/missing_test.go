@@ -44,7 +44,7 @@ func testMissingIndex(t *testing.T, major pg.Major) {
 		{RelFileLocator: table.RelFileLocator, Fork: pg.VMFork}: "no rows are lost",
 		rel("pg_index"): `REINDEX DATABASE "postgres"`, rel("pg_class"): "REINDEX DATABASE", rel("pg_authid"): "pg_authid_oid_index false",
 	}
-	orphan := pg.RelFork{RelFileLocator: pg.RelFileLocator{Spc: lost.Spc, DB: lost.DB, Rel: 4000000000}}
+	orphan := pg.RelFork{Spc: lost.Spc, DB: lost.DB, Rel: 4000000000}
 	freeSpace := pg.RelFork{RelFileLocator: table.RelFileLocator, Fork: pg.FSMFork}
 	if err := source.Stop(ctx, pgtest.Fast); err != nil {
 		t.Fatal(err)

@@ -75,8 +75,7 @@ func testSwitch(t *testing.T, m pg.Major, segment wal.SegmentSize, page, room, s
 	var records []wal.Record
 	for {
 		rec, err := r.Next()
-		var ended *wal.EndError
-		if errors.As(err, &ended) {
+		if _, ok := errors.AsType[*wal.EndError](err); ok {
 			break
 		}
 		if err != nil {

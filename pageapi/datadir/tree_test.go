@@ -216,7 +216,7 @@ func TestTablespaces(t *testing.T) {
 	s := newFake(15)
 	s.cluster.Tablespaces = []Tablespace{{Oid: 7000, Location: "/data/a"}, {Oid: 7001, Location: "/data/b"}, {Oid: 7002}}
 	for i, spc := range []pg.Oid{7000, 7001, 7002} {
-		s.relations = append(s.relations, Relation{RelFork: pg.RelFork{RelFileLocator: pg.RelFileLocator{Spc: spc, DB: 5, Rel: 100}}, Blocks: pg.BlockNumber(i + 1)})
+		s.relations = append(s.relations, Relation{Spc: spc, DB: 5, Rel: 100, Blocks: pg.BlockNumber(i + 1)})
 	}
 	dir := filepath.Join(t.TempDir(), "d")
 	mapped := filepath.Join(t.TempDir(), "deep", "mapped")

@@ -45,7 +45,7 @@ type removal struct {
 
 // removals returns those of a page in a range, oldest first.
 func removals(ctx context.Context, src History, file pg.RelFileLocator, block pg.BlockNumber, r Range) (list []removal, err error) {
-	key := pg.PageKey{RelFork: pg.RelFork{RelFileLocator: file}, Block: block}
+	key := pg.PageKey{RelFileLocator: file, Block: block}
 	err = src.Versions(ctx, key, r.Until, func(end pg.LSN, record string) bool {
 		if end > r.After && !Preserves(record) {
 			list = append(list, removal{end, record})

@@ -95,7 +95,7 @@ func isUnfinishedBuild(page, remote pg.Page) bool {
 
 // mayBeUnlogged reports false if a relation is known to have no init fork.
 func (d *Dir) mayBeUnlogged(rel pg.RelFileLocator) bool {
-	name := d.rels.path(segment{RelFork: pg.RelFork{RelFileLocator: rel, Fork: pg.InitFork}})
+	name := d.rels.path(segment{RelFileLocator: rel, Fork: pg.InitFork})
 	_, f, err := d.Lookup(name)
 	if f != nil {
 		d.Release(f)

@@ -91,7 +91,7 @@ func eachEntry(batch []byte, fn func(e logEntry, offset int)) error {
 		if length > len(batch)-at || part(n[5]) >= mostParts {
 			return errCorruptLog
 		}
-		fork := pg.RelFork{RelFileLocator: pg.RelFileLocator{Spc: n[0], DB: n[1], Rel: n[2]}, Fork: pg.ForkNumber(n[3])}
+		fork := pg.RelFork{Spc: n[0], DB: n[1], Rel: n[2], Fork: pg.ForkNumber(n[3])}
 		fn(logEntry{segment{fork, n[4]}, part(n[5]), batch[at : at+length]}, at)
 		at += length
 	}

@@ -46,7 +46,7 @@ func TestRepeatedMissesFetchTheirRange(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			m := newModel(t, randtest.New(t))
 			m.must(m.dir.Close())
-			fork := pg.RelFork{RelFileLocator: pg.RelFileLocator{Spc: pg.DefaultTablespace, DB: 5, Rel: 16384}}
+			fork := pg.RelFork{Spc: pg.DefaultTablespace, DB: 5, Rel: 16384}
 			rels := relations{major: 15, list: []datadir.Relation{{RelFork: fork, Blocks: blocks}}}
 			m.must(replaceFile(m.disk, relationsFile, rels.encode()))
 			m.open()

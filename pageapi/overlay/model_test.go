@@ -126,7 +126,7 @@ func newModel(t *testing.T, r *rand.Rand) *model {
 	m.origin = Origin{Format: logFormat, LSN: modelLSN, Major: 15}
 	rels := relations{major: 15}
 	for rel, blocks := range map[pg.Oid]pg.BlockNumber{16384: 7, 16385: 3, 16386: 0} {
-		fork := pg.RelFork{RelFileLocator: pg.RelFileLocator{Spc: pg.DefaultTablespace, DB: 5, Rel: rel}}
+		fork := pg.RelFork{Spc: pg.DefaultTablespace, DB: 5, Rel: rel}
 		rels.list = append(rels.list, datadir.Relation{RelFork: fork, Blocks: blocks})
 		var data []byte
 		for b := range blocks {

@@ -72,7 +72,7 @@ func (r *relations) within(dir string, fn func(segment)) {
 		return
 	}
 	start := sort.Search(len(r.list), func(i int) bool {
-		return compareForks(r.list[i].RelFork, pg.RelFork{RelFileLocator: pg.RelFileLocator{Spc: f.Rel.Spc, DB: f.Rel.DB}}) >= 0
+		return compareForks(r.list[i].RelFork, pg.RelFork{Spc: f.Rel.Spc, DB: f.Rel.DB}) >= 0
 	})
 	for _, rel := range r.list[start:] {
 		if rel.Spc != f.Rel.Spc || rel.DB != f.Rel.DB {
@@ -114,7 +114,7 @@ func decodeRelations(major pg.Major, b []byte) (relations, error) {
 	}
 	r := relations{major: major, list: make([]datadir.Relation, 0, n/relationsRecord)}
 	for b := b[len(relationsMagic) : len(b)-4]; len(b) > 0; b = b[relationsRecord:] {
-		fork := pg.RelFork{RelFileLocator: pg.RelFileLocator{Spc: be.Uint32(b), DB: be.Uint32(b[4:]), Rel: be.Uint32(b[8:])}, Fork: pg.ForkNumber(be.Uint32(b[12:]))}
+		fork := pg.RelFork{Spc: be.Uint32(b), DB: be.Uint32(b[4:]), Rel: be.Uint32(b[8:]), Fork: pg.ForkNumber(be.Uint32(b[12:]))}
 		r.list = append(r.list, datadir.Relation{RelFork: fork, Blocks: be.Uint32(b[16:])})
 	}
 	return r, nil

@@ -94,7 +94,7 @@ func Find(ctx context.Context, past History, until pg.LSN, name RelName) ([]Life
 
 // findBegin finds the oldest LSN that can be read.
 func (f *finder) findBegin(ctx context.Context) (err error) {
-	shared := pg.RelFork{RelFileLocator: pg.RelFileLocator{Spc: pg.GlobalTablespace, Rel: oidPgDatabase}}
+	shared := pg.RelFork{Spc: pg.GlobalTablespace, Rel: oidPgDatabase}
 	f.begin = 1 + pg.LSN(sort.Search(int(f.until), func(n int) bool {
 		if err != nil {
 			return true
@@ -322,7 +322,7 @@ func (f *finder) pages(ctx context.Context, d pastDatabase) ([]heapPage, error) 
 			return nil, err
 		}
 		for _, id := range found {
-			page := pg.PageKey{RelFork: pg.RelFork{RelFileLocator: k.mapped(oidPgClass)}, Block: id.Block}
+			page := pg.PageKey{RelFileLocator: k.mapped(oidPgClass), Block: id.Block}
 			if !known[page] {
 				known[page] = true
 				list = append(list, heapPage{page, k, at, page.RelFileLocator != newest})
@@ -330,7 +330,7 @@ func (f *finder) pages(ctx context.Context, d pastDatabase) ([]heapPage, error) 
 		}
 		at = 0
 		for _, leaf := range leaves {
-			before, err := f.taken(ctx, pg.PageKey{RelFork: pg.RelFork{RelFileLocator: index}, Block: leaf}, k.LSN)
+			before, err := f.taken(ctx, pg.PageKey{RelFileLocator: index, Block: leaf}, k.LSN)
 			if err != nil {
 				return nil, err
 			}

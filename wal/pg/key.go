@@ -105,5 +105,5 @@ func (k PageKey) SLRU() (SLRU, bool) {
 
 // SLRUPage makes the key of one SLRU page. Page numbers of every persistent SLRU fit 32 bits in all majors.
 func SLRUPage(s SLRU, page uint32) PageKey {
-	return PageKey{RelFork: RelFork{RelFileLocator: RelFileLocator{DB: Oid(s)}}, Block: page}
+	return PageKey{DB: Oid(s), Block: page}
 }

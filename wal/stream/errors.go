@@ -112,8 +112,7 @@ const (
 
 // sqlState is the SQLSTATE of a server's error, empty for others.
 func sqlState(err error) string {
-	var pe *pgconn.PgError
-	if errors.As(err, &pe) {
+	if pe, ok := errors.AsType[*pgconn.PgError](err); ok {
 		return pe.Code
 	}
 	return ""

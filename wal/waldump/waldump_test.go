@@ -129,7 +129,7 @@ func name(pg.Major, wal.Rmgr, uint8) string { return "SOME_NAME" }
 
 func TestFormats(t *testing.T) {
 	b := waltest.New(waltest.Options{})
-	page := pg.PageKey{RelFork: pg.RelFork{RelFileLocator: pg.RelFileLocator{Spc: 1663, DB: 5, Rel: 16384}}, Block: 7}
+	page := pg.PageKey{Spc: 1663, DB: 5, Rel: 16384, Block: 7}
 	vm := page
 	vm.Fork, vm.Block = pg.VMFork, 0
 	start, _ := b.Add(&wal.Record{Rmgr: wal.RmHeap, XID: 731, Origin: 3, TopLevelXID: 730, Main: []byte("abc"), Blocks: []wal.Block{

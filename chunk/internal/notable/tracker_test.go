@@ -48,7 +48,7 @@ func (f *feed) record(rec wal.Record) {
 }
 
 func (f *feed) write(xid pg.TransactionID, file pg.RelFileLocator, info uint8, data []byte) {
-	block := wal.Block{PageKey: pg.PageKey{RelFork: pg.RelFork{RelFileLocator: file}}, Data: data}
+	block := wal.Block{RelFileLocator: file, Data: data}
 	f.record(wal.Record{Rmgr: wal.RmHeap, Info: info, XID: xid, Blocks: []wal.Block{block}})
 }
 

@@ -50,7 +50,7 @@ func (h history) Cluster(context.Context, pg.LSN) (*datadir.Cluster, error) {
 func (h history) Relations(_ context.Context, _ pg.LSN, fn func(datadir.Relation) error) error {
 	var errs []error
 	for _, spc := range []pg.Oid{pg.DefaultTablespace, tablespace} {
-		errs = append(errs, fn(datadir.Relation{RelFork: pg.RelFork{RelFileLocator: pg.RelFileLocator{Spc: spc, DB: 5, Rel: 16500}}, Blocks: 9}))
+		errs = append(errs, fn(datadir.Relation{Spc: spc, DB: 5, Rel: 16500, Blocks: 9}))
 	}
 	return errors.Join(errs...)
 }

@@ -61,8 +61,8 @@ func (p *Proxy) inferBranch(ctx context.Context, sources []string, w *wanted) (*
 
 // splitLogin parses ROLE.BRANCH and branch_BRANCH. branch is empty if the login has neither form.
 func splitLogin(login string) (role, branch string) {
-	if dot := strings.LastIndexByte(login, '.'); dot > 0 {
-		return truncated(login[:dot]), login[dot+1:]
+	if before, after, found := strings.CutLast(login, "."); found && before != "" {
+		return truncated(before), after
 	}
 	if name, ok := strings.CutPrefix(login, "branch_"); ok {
 		return login, name

@@ -98,8 +98,8 @@ func parseWanted(parameters map[string]string) (w wanted, err error) {
 	if named || w.replication {
 		return w, nil
 	}
-	if at := strings.LastIndexByte(w.database, '@'); at >= 0 {
-		w.database, w.target = w.database[:at], strings.TrimSpace(w.database[at+1:])
+	if database, at, found := strings.CutLast(w.database, "@"); found {
+		w.database, w.target = database, strings.TrimSpace(at)
 		if w.database == "" {
 			w.database = w.user
 		}

@@ -120,9 +120,9 @@ func TestInvalidPageNumbersAreRefused(t *testing.T) {
 func TestMapsAreCutToTheTree(t *testing.T) {
 	shrunk, emptied, unlogged, dropped := relation(1), relation(2), relation(3), relation(4)
 	tree := &datadir.Tree{Major: 15, Forks: []datadir.Relation{
-		{RelFork: pg.RelFork{RelFileLocator: shrunk}, Blocks: 3},
-		{RelFork: pg.RelFork{RelFileLocator: emptied}},
-		{RelFork: pg.RelFork{RelFileLocator: unlogged, Fork: pg.InitFork}, Blocks: 1},
+		{RelFileLocator: shrunk, Blocks: 3},
+		{RelFileLocator: emptied},
+		{RelFileLocator: unlogged, Fork: pg.InitFork, Blocks: 1},
 	}}
 	space := emptyBlocks(10)
 	Maps{shrunk: space, emptied: space, unlogged: space, dropped: space}.AddTo(tree)

@@ -28,7 +28,7 @@ func TestPrintedNamesAreReadBack(t *testing.T) {
 
 func TestPrintedFilesAreReadBack(t *testing.T) {
 	for _, fork := range []pg.ForkNumber{pg.MainFork, pg.FSMFork, pg.VMFork, pg.InitFork} {
-		want := pg.RelFork{RelFileLocator: pg.RelFileLocator{Spc: 1663, DB: 5, Rel: 16384}, Fork: fork}
+		want := pg.RelFork{Spc: 1663, DB: 5, Rel: 16384, Fork: fork}
 		if got, err := Parse(want.String(), pg.MainFork, ""); err != nil || got.File != want {
 			t.Errorf("%s is %s, error: %v", want, got.File, err)
 		}

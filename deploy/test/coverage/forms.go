@@ -220,7 +220,7 @@ func readInventory(path string) (inventory, error) {
 		if !ok {
 			return nil, fmt.Errorf("%s: line %q names no majors", path, lines.Text())
 		}
-		for _, m := range strings.Fields(majors) {
+		for m := range strings.FieldsSeq(majors) {
 			major, err := strconv.Atoi(m)
 			if err != nil {
 				return nil, fmt.Errorf("%s: line %q: %w", path, lines.Text(), err)

@@ -14,7 +14,7 @@ import (
 func insertInto(major pg.Major, namesMap bool) *wal.Record {
 	rec := &wal.Record{Major: major, Rmgr: wal.RmHeap, Main: []byte{7, 0, 0x09}, Blocks: []wal.Block{{ID: 0}}}
 	if namesMap {
-		rec.Blocks = append(rec.Blocks, wal.Block{ID: 1, PageKey: pg.PageKey{RelFork: pg.RelFork{Fork: pg.VMFork}}})
+		rec.Blocks = append(rec.Blocks, wal.Block{ID: 1, Fork: pg.VMFork})
 	}
 	return rec
 }

@@ -110,7 +110,7 @@ func allMajors() string {
 }
 
 func parseMajors(list string) (majors []int, err error) {
-	for _, m := range strings.Split(list, ",") {
+	for m := range strings.SplitSeq(list, ",") {
 		n, err := strconv.Atoi(m)
 		if err != nil {
 			return nil, fmt.Errorf("majors: %w", err)

@@ -70,7 +70,7 @@ func testErasure(t *testing.T, major int) {
 	control := d.branch(n, "create", "control")
 	mustQuery(t, control, "set search_path = public, private;"+string(script))
 	found := markersInRestore(t, n, "control")
-	for _, kind := range strings.Fields("email toast dropped missing object mapping foreign orphan password") {
+	for kind := range strings.FieldsSeq("email toast dropped missing object mapping foreign orphan password") {
 		if found[kind] == "" {
 			t.Errorf("without erasure, the restore lacks the marker %q", kind)
 		}

@@ -264,7 +264,7 @@ func forkOf(t *testing.T, s *pgtest.Server, table string) pg.RelFork {
 	path := strings.Split(s.MustSQL(t, "postgres", "select pg_relation_filepath('"+table+"')")[0][0], "/")
 	db, _ := strconv.ParseUint(path[1], 10, 32)
 	number, _ := strconv.ParseUint(path[2], 10, 32)
-	return pg.RelFork{RelFileLocator: pg.RelFileLocator{Spc: pg.DefaultTablespace, DB: pg.Oid(db), Rel: pg.Oid(number)}}
+	return pg.RelFork{Spc: pg.DefaultTablespace, DB: pg.Oid(db), Rel: pg.Oid(number)}
 }
 
 // reads has another client read batches of pages, and returns how long that took.

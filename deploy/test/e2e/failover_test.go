@@ -173,7 +173,7 @@ func TestFailover(t *testing.T) {
 	majors := []int{pgtest.DefaultMajor}
 	if text := os.Getenv("EVERPAGE_FAILOVER_MAJORS"); text != "" {
 		majors = nil
-		for _, m := range strings.Split(text, ",") {
+		for m := range strings.SplitSeq(text, ",") {
 			major, err := strconv.Atoi(m)
 			if err != nil {
 				t.Fatal(err)

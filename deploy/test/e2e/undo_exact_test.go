@@ -16,7 +16,7 @@ create table nested (id int primary key, a mood[], r span_multirange, c moods, p
 insert into nested values (1, '{ok}', span_multirange(span('ok', 'other')), row(array['very "bad"']::sure[]), array[(1, 2)::pair], '{x}', 'ann=r/ann', 's', '{other}', 'z')`)
 	plain := s.commit("update plain set m = 'ok', price = 5; update nested set safe = null, kept = null")
 	cleared := map[string]string{}
-	for _, column := range strings.Fields("a r c p t g s") {
+	for column := range strings.FieldsSeq("a r c p t g s") {
 		cleared[column] = s.commit("update nested set " + column + " = null")
 	}
 	swap := func(command, a, b, spare string) {

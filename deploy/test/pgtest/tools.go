@@ -63,7 +63,7 @@ func (s *Server) Controldata(ctx context.Context) (map[string]string, error) {
 		return nil, fmt.Errorf("%s: %w", strings.Join(cmd.Args, " "), err)
 	}
 	values := map[string]string{}
-	for _, line := range strings.Split(string(out), "\n") {
+	for line := range strings.SplitSeq(string(out), "\n") {
 		if label, value, ok := strings.Cut(line, ":"); ok {
 			values[label] = strings.TrimSpace(value)
 		}

@@ -271,7 +271,7 @@ func (r *runner) commit(ctx context.Context, trap string, ses *session, step str
 	sql, words, _ := strings.Cut(step, " -- ")
 	c := Commit{Trap: trap, XID: ses.xid, Subxid: ses.subxid, overlaps: ses.opaqueWrites != r.opaqueWrites}
 	ses.subxid = 0
-	for _, word := range strings.Fields(words) {
+	for word := range strings.FieldsSeq(words) {
 		switch word {
 		case "ddl":
 			c.ddl = true

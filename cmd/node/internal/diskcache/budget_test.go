@@ -33,7 +33,7 @@ func must(t *testing.T, err error) {
 }
 
 func firstPage(rel pg.Oid) pg.PageKey {
-	return pg.PageKey{RelFork: pg.RelFork{RelFileLocator: pg.RelFileLocator{Spc: pg.DefaultTablespace, DB: 5, Rel: rel}}}
+	return pg.PageKey{Spc: pg.DefaultTablespace, DB: 5, Rel: rel}
 }
 
 // durable is how far the test's store has flushed.

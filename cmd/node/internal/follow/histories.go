@@ -80,10 +80,9 @@ func (f *feed) restartHistory(ctx context.Context, hole string, reason error) er
 		Attach:   attachCommand(st.Conninfo, found.where, st.Kind, server, f.cluster.ID(), slots),
 		Timeline: server.Timeline, Reason: hole, Epoch: f.cluster.State().Follow.Epoch, Succession: found.succession(),
 	})
-	var refused *cluster.RejectedError
 	if err == nil {
 		f.throttle.began(time.Now())
-	} else if !errors.As(err, &refused) {
+	} else if _, ok := errors.AsType[*cluster.RejectedError](err); !ok {
 		return errors.Join(reason, err)
 	}
 	return nil

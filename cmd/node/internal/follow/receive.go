@@ -128,8 +128,7 @@ func (f *feed) exchange(ctx context.Context) error {
 			continue
 		}
 		err := f.fill(ctx)
-		var diverged *wal.DivergedError
-		if errors.As(err, &diverged) {
+		if _, ok := errors.AsType[*wal.DivergedError](err); ok {
 			f.status.warn("this node's WAL differs from another node's: " + err.Error())
 		}
 		if spoolErr := f.spool.Err(); spoolErr != nil {

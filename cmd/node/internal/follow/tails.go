@@ -226,8 +226,7 @@ func (k *tailKeeper) keepTail(ctx context.Context, t tail) (err error) {
 		round, cancel := context.WithTimeout(ctx, tailWait)
 		err := w.fill(round)
 		cancel()
-		var diverged *wal.DivergedError
-		if errors.As(err, &diverged) {
+		if _, ok := errors.AsType[*wal.DivergedError](err); ok {
 			k.status.warn("this node's WAL of an old timeline differs from another node's: " + err.Error())
 		}
 		if status, ok := k.archiver.StatusOf(t.Branch); ok {

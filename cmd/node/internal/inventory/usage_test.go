@@ -11,7 +11,7 @@ import (
 
 func TestUsageOfReads(t *testing.T) {
 	u := newUsage(8, 131072)
-	hot := pg.PageKey{RelFork: pg.RelFork{RelFileLocator: pg.RelFileLocator{Spc: 1663, DB: 5, Rel: 9}}}
+	hot := pg.PageKey{Spc: 1663, DB: 5, Rel: 9}
 	for range 64 * sampled {
 		u.Read(hot)
 	}

@@ -100,10 +100,9 @@ func (p *hostPlacer) place(ctx context.Context) error {
 				message = "moving a source off a host"
 			}
 		}
-		var refused *cluster.RejectedError
 		if _, err := source.Propose(ctx, step.Command); err == nil {
 			p.log.Info(message, "source", step.Source.Name, "node", step.Node, "reason", step.Why)
-		} else if !errors.As(err, &refused) {
+		} else if _, ok := errors.AsType[*cluster.RejectedError](err); !ok {
 			return err
 		}
 	}

@@ -144,8 +144,7 @@ func downFor(c *cluster.Cluster, id string, leading time.Time) time.Duration {
 // propose proposes, and takes it easy when the state has moved on meanwhile.
 func (l *leader) propose(ctx context.Context, c command.Command) error {
 	_, err := l.cluster.Propose(ctx, c)
-	var refused *cluster.RejectedError
-	if errors.As(err, &refused) {
+	if _, ok := errors.AsType[*cluster.RejectedError](err); ok {
 		l.log.Debug("a command was rejected because the state has changed", "command", command.Name(c), "reason", err)
 		return nil
 	}

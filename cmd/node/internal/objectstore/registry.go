@@ -71,8 +71,7 @@ func (a *Registry) Set(ctx context.Context, branch uint32, shard placement.Shard
 		c.OldestUS = next.Oldest.UnixMicro()
 	}
 	_, err := a.cluster.Propose(ctx, c)
-	var refused *cluster.RejectedError
-	if errors.As(err, &refused) {
+	if _, ok := errors.AsType[*cluster.RejectedError](err); ok {
 		return fmt.Errorf("%w: %w", backup.ErrConflict, err)
 	}
 	return err

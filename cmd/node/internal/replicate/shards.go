@@ -290,8 +290,7 @@ func (n *Replicas) take(ctx context.Context, s *cluster.State, branches []uint32
 		return err
 	}
 	_, err := n.cluster.Propose(ctx, &command.ReplicaReady{Of: of, Node: n.cluster.ID(), Since: r.Since})
-	var refused *cluster.RejectedError
-	if errors.As(err, &refused) {
+	if _, ok := errors.AsType[*cluster.RejectedError](err); ok {
 		return nil // it is wanted elsewhere now
 	}
 	return err

@@ -6,8 +6,6 @@ import (
 	"sync"
 	"time"
 
-	"google.golang.org/protobuf/proto"
-
 	"everpage/backup"
 	"everpage/cluster/command"
 	"everpage/cluster/fsm"
@@ -173,10 +171,10 @@ func sourceProgress(ctx context.Context, n *Services) *pb.SourceProgress {
 		p.OldestLsn, p.NewestLsn = uint64(oldest), uint64(at.Readable)
 		// The times are left out if the commit index cannot be read; "everpage info" reports that error.
 		if _, first, err := n.store.Neighbours(main, oldest); err == nil && first != nil {
-			p.OldestTimeUs = proto.Int64(int64(first.Time))
+			p.OldestTimeUs = new(int64(first.Time))
 		}
 		if last, _, err := n.store.Neighbours(main, at.Readable); err == nil && last != nil {
-			p.NewestTimeUs = proto.Int64(int64(last.Time))
+			p.NewestTimeUs = new(int64(last.Time))
 		}
 	}
 	lag := n.Lag(main)

@@ -72,7 +72,7 @@ func (l *timeline) wantScreen(undos int, texts ...string) {
 
 func TestRecordedCandidates_Slow(t *testing.T) {
 	var schema []string
-	for _, table := range strings.Fields("a b c d e f g h job busy") {
+	for table := range strings.FieldsSeq("a b c d e f g h job busy") {
 		schema = append(schema, "create table "+table+" as select generate_series(1, 1000) id, 0 n")
 	}
 	schema = append(schema, "create table tiny as select generate_series(1, 3) n")

@@ -22,7 +22,7 @@ func (l Lineage) InsertedInto(ctx context.Context, file pg.RelFileLocator, block
 	group.SetLimit(parallelRequests)
 	for i, block := range blocks {
 		group.Go(func() error {
-			key := pg.PageKey{RelFork: pg.RelFork{RelFileLocator: file}, Block: block}
+			key := pg.PageKey{RelFileLocator: file, Block: block}
 			// The versions come newest first, until the function returns false.
 			return l.Versions(ctx, key, r.Until, func(end pg.LSN, record string) bool {
 				if end <= r.After {
