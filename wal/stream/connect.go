@@ -60,12 +60,9 @@ func (via Connector) connect(ctx context.Context, cfg *pgconn.Config, mode Mode)
 	return c, nil
 }
 
-// ConnectConfig is pgconn.ConnectConfig with PostgreSQL's normalization of passwords. It dials as cfg says, so a node
-// must use a Connector instead.
+// ConnectConfig is pgconn.ConnectConfig. It dials as cfg says, so a node must use a Connector instead.
 func ConnectConfig(ctx context.Context, cfg *pgconn.Config) (*pgconn.PgConn, error) {
-	own := *cfg
-	choosePassword(&own)
-	return pgconn.ConnectConfig(ctx, &own)
+	return pgconn.ConnectConfig(ctx, cfg)
 }
 
 // ServerIdentity selects among the hosts of a conninfo. A server must have this system identifier, and a timeline no

@@ -135,9 +135,6 @@ func serverError(err error) error {
 
 // passwordHint advises on a password that the server has refused.
 func passwordHint(password string) string {
-	if _, err := SCRAMPassword(password); err != nil {
-		return err.Error()
-	}
 	switch {
 	case password == "":
 		return `no password was found: use "everpage attach --password-file", or give each node PGPASSWORD or a .pgpass without a byte order mark`

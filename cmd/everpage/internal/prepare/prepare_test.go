@@ -99,7 +99,7 @@ func TestParseNetwork(t *testing.T) {
 func TestUnicodePasswords(t *testing.T) {
 	s := pgtest.New(t, pgtest.Config{HBA: []string{"host all clear all password", "host all hashed,server,script all md5"}})
 	s.MustSQL(t, "postgres", "CREATE USER clear; CREATE USER hashed; CREATE USER server; CREATE USER script")
-	for _, password := range []string{"pass²", "ﬁx", "a\u200bb\u00ad", "\u00ad", "e\u0301", "²\U0001F130", "²\u05d0a", "😀\u00a0"} {
+	for _, password := range []string{"pass²", "ﬁx", "a\u200bb\u00ad", "\u00ad", "e\u0301", "²\U0001F130", "²\u05d0a", "😀\u00a0", "\u05d0\u00a0a"} {
 		stored, err := verifier(password)
 		if err != nil {
 			t.Fatal(err)
@@ -115,9 +115,6 @@ func TestUnicodePasswords(t *testing.T) {
 			}
 			conn.Close()
 		}
-	}
-	if _, err := verifier("\u05d0\u00a0a"); err == nil {
-		t.Error("the script accepts a password with which the node cannot log in")
 	}
 }
 
