@@ -67,5 +67,5 @@ func (v *fileValue) UnmarshalYAML(n *yaml.Node) error {
 	case yaml.SequenceNode:
 		return n.Decode((*[]string)(v))
 	}
-	return fmt.Errorf("line %d: expected a value or a list, found a mapping", n.Line)
+	return errors.New("expected a value or a list, found a mapping")
 }

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"regexp"
 	"slices"
-	"strconv"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -34,6 +33,11 @@ var booleanWords = map[string]string{"on": "true", "yes": "true", "y": "true", "
 // leadingZeros would make pflag read a number as octal.
 var leadingZeros = regexp.MustCompile(`^0+([0-9]+)$`)
 
+var (
+	unsignedNumber = regexp.MustCompile(`^[0-9]+$`)
+	signedNumber   = regexp.MustCompile(`^[+-]?[0-9]+$`)
+)
+
 // singleValue wraps a flag that takes one value. It normalizes the spelling, and notices when a value is replaced.
 type singleValue struct {
 	pflag.Value
@@ -44,27 +48,25 @@ type singleValue struct {
 
 func (v *singleValue) Set(text string) error {
 	previous := v.String()
-	if err := v.Value.Set(v.normalize(text)); err != nil {
-		return v.explain(err)
+	text = v.normalize(text)
+	if err := v.Value.Set(text); err != nil {
+		return v.explain(text, err)
 	}
 	v.replaced = v.replaced || v.given && v.String() != previous
 	v.given = true
 	return nil
 }
 
-// explain replaces the errors of strconv, which pflag passes on for numbers and Booleans.
-func (v *singleValue) explain(err error) error {
-	switch _, ok := errors.AsType[*strconv.NumError](err); {
-	case !ok:
-		return err
-	case errors.Is(err, strconv.ErrRange):
-		return errors.New("the number is out of range")
-	case v.Type() == "bool":
+// explain corrects the errors of pflag, which knows fewer Boolean words, and does not tell a number that is too large from
+// text that is no number.
+func (v *singleValue) explain(text string, err error) error {
+	switch kind := v.Type(); {
+	case kind == "bool":
 		return errors.New("must be true, false, on or off")
-	case strings.HasPrefix(v.Type(), "uint"):
-		return errors.New("must be a non-negative integer")
+	case strings.HasPrefix(kind, "uint") && unsignedNumber.MatchString(text), strings.HasPrefix(kind, "int") && signedNumber.MatchString(text):
+		return errors.New("the number is out of range")
 	}
-	return errors.New("must be an integer")
+	return err
 }
 
 func (v *singleValue) normalize(text string) string {
