@@ -74,7 +74,7 @@ func TestCommitEverything(t *testing.T) {
 			t.Errorf("%d: next %d, newest commit time %d", m, st.NextXID, st.NewestCommitTs)
 		}
 		if len(ch.Sizes) != 8 || ch.Sizes[2] != (SizeChange{Op: SizeDrop, Fork: pg.RelFork{RelFileLocator: pg.RelFileLocator{Spc: 1663, DB: 5, Rel: 16384}, Fork: pg.VMFork}}) ||
-			ch.Sizes[7].Fork != (pg.RelFork{Spc: 1664, DB: 0, Rel: 16385, Fork: pg.InitFork}) {
+			ch.Sizes[7].Fork != (pg.RelFork{RelFileLocator: pg.RelFileLocator{Spc: 1664, DB: 0, Rel: 16385}, Fork: pg.InitFork}) {
 			t.Errorf("%d: drops %v", m, ch.Sizes)
 		}
 		if len(ch.Meta) != 2 || ch.Meta[0].Kind != MetaTwoPhase || ch.Meta[0].ID != [2]uint32{900} || ch.Meta[0].Value != nil ||

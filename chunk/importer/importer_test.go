@@ -124,7 +124,7 @@ func TestPages(t *testing.T) {
 	}
 	w.Close()
 
-	main := pg.RelFork{Spc: pg.DefaultTablespace, DB: 5, Rel: 16384}
+	main := pg.RelFork{RelFileLocator: pg.RelFileLocator{Spc: pg.DefaultTablespace, DB: 5, Rel: 16384}}
 	got := make(pg.Page, pg.BlockSize)
 	for i, want := range []pg.Page{good, nil, nil, late, zero} {
 		err := store.Page(t.Context(), branch, pg.PageKey{RelFork: main, Block: uint32(i)}, start, got)
@@ -140,7 +140,7 @@ func TestPages(t *testing.T) {
 	}
 	for fork, want := range map[pg.ForkNumber][]bool{pg.VMFork: {true, false}, pg.FSMFork: {true}} {
 		for block, isZero := range want {
-			key := pg.PageKey{RelFileLocator: main.RelFileLocator, Fork: fork, Block: uint32(block)}
+			key := pg.PageKey{RelFork: pg.RelFork{RelFileLocator: main.RelFileLocator, Fork: fork}, Block: uint32(block)}
 			if err := store.Page(t.Context(), branch, key, start, got); err != nil || got.IsZero() != isZero {
 				t.Errorf("%s: zero is %v, want %v; %v", key, got.IsZero(), isZero, err)
 			}

@@ -52,7 +52,7 @@ func (v *singleValue) Set(text string) error {
 	if err := v.Value.Set(text); err != nil {
 		return v.explain(text, err)
 	}
-	v.replaced = v.replaced || v.given && v.String() != previous
+	v.replaced = v.replaced || (v.given && v.String() != previous)
 	v.given = true
 	return nil
 }
@@ -63,7 +63,7 @@ func (v *singleValue) explain(text string, err error) error {
 	switch kind := v.Type(); {
 	case kind == "bool":
 		return errors.New("must be true, false, on or off")
-	case strings.HasPrefix(kind, "uint") && unsignedNumber.MatchString(text), strings.HasPrefix(kind, "int") && signedNumber.MatchString(text):
+	case (strings.HasPrefix(kind, "uint") && unsignedNumber.MatchString(text)) || (strings.HasPrefix(kind, "int") && signedNumber.MatchString(text)):
 		return errors.New("the number is out of range")
 	}
 	return err

@@ -68,7 +68,7 @@ func TestSample(t *testing.T) {
 }
 
 func TestUnreadBlocks(t *testing.T) {
-	want := pg.RelFork{Spc: pg.DefaultTablespace, DB: 5, Rel: 16384}
+	want := pg.RelFork{RelFileLocator: pg.RelFileLocator{Spc: pg.DefaultTablespace, DB: 5, Rel: 16384}}
 	for failure, blocks := range map[string][]pg.BlockNumber{
 		`shop.public.t: ERROR: could not read block 131073 in file "base/5/16384.1": Input/output error (SQLSTATE 58030)`: {131073},
 		`shop.public.t: ERROR: could not read blocks 7..9 in file "base/5/16384": Input/output error (SQLSTATE 58030)`:    {7, 8, 9},

@@ -75,7 +75,8 @@ func testSwitch(t *testing.T, m pg.Major, segment wal.SegmentSize, page, room, s
 	var records []wal.Record
 	for {
 		rec, err := r.Next()
-		if _, ok := errors.AsType[*wal.EndError](err); ok {
+		var ended *wal.EndError
+		if errors.As(err, &ended) {
 			break
 		}
 		if err != nil {

@@ -109,7 +109,8 @@ func (r *relations) encode() []byte {
 func decodeRelations(major pg.Major, b []byte) (relations, error) {
 	be := binary.BigEndian
 	n := len(b) - len(relationsMagic) - 4
-	if n < 0 || n%relationsRecord != 0 || string(b[:len(relationsMagic)]) != relationsMagic || be.Uint32(b[len(b)-4:]) != crc32.Checksum(b[:len(b)-4], castagnoli) {
+	wellFormed := n >= 0 && n%relationsRecord == 0 && string(b[:len(relationsMagic)]) == relationsMagic
+	if !wellFormed || be.Uint32(b[len(b)-4:]) != crc32.Checksum(b[:len(b)-4], castagnoli) {
 		return relations{}, fmt.Errorf("the list of relations is corrupt, or was written by a newer release")
 	}
 	r := relations{major: major, list: make([]datadir.Relation, 0, n/relationsRecord)}

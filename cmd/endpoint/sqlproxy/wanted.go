@@ -92,7 +92,9 @@ func parseWanted(parameters map[string]string) (w wanted, err error) {
 			return w, &TargetError{errors.New("the source is empty, or is set to different values"), "Set everpage.source once, to the name of a source."}
 		}
 	}
-	if named && strings.TrimSpace(w.target) == "" || !named && w.replication && strings.HasSuffix(strings.TrimSpace(w.database), "@") {
+	emptySetting := named && strings.TrimSpace(w.target) == ""
+	emptySuffix := !named && w.replication && strings.HasSuffix(strings.TrimSpace(w.database), "@")
+	if emptySetting || emptySuffix {
 		return w, &TargetError{errors.New("the target is empty"), "Set everpage.at to a time, an LSN or the name of a restore point."}
 	}
 	if named || w.replication {

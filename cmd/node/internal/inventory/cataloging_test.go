@@ -110,7 +110,7 @@ func TestInventoryIsComplete(t *testing.T) {
 		page := make(pg.Page, pg.BlockSize)
 		for step := range 40 + r.IntN(100) {
 			lsn += pg.LSN(8 + r.IntN(500))
-			f := pg.RelFork{Spc: 1663, DB: 5, Rel: 100 + r.Uint32N(4), Fork: pg.ForkNumber(r.IntN(2))}
+			f := pg.RelFork{RelFileLocator: pg.RelFileLocator{Spc: 1663, DB: 5, Rel: 100 + r.Uint32N(4)}, Fork: pg.ForkNumber(r.IntN(2))}
 			var err error
 			switch n := r.IntN(12); {
 			case n < 4:
@@ -132,13 +132,13 @@ func TestInventoryIsComplete(t *testing.T) {
 			case n == 9:
 				key := pg.SLRUPage(pg.Xact, r.Uint32N(5*pg.SLRUPagesPerSegment))
 				err = w.Delta(key, lsn, chunk.Origin{}, chunk.BaseZeroed, nil)
-				g := pg.RelFork{DB: uint32(pg.Xact), Rel: key.Block / pg.SLRUPagesPerSegment}
+				g := pg.RelFork{RelFileLocator: pg.RelFileLocator{DB: uint32(pg.Xact), Rel: key.Block / pg.SLRUPagesPerSegment}}
 				set(g, 1, false)
 			case n == 10:
 				before := r.Uint32N(5)
 				err = w.TruncateSLRU(pg.Xact, lsn, func(k uint32) bool { return k < before })
 				for k := range before {
-					drop(pg.RelFork{DB: uint32(pg.Xact), Rel: k})
+					drop(pg.RelFork{RelFileLocator: pg.RelFileLocator{DB: uint32(pg.Xact), Rel: k}})
 				}
 			default:
 				err = w.CopyDatabase(redo.DatabaseDir{Spc: 1663, DB: 5}, redo.DatabaseDir{Spc: 1663, DB: 6}, lsn)

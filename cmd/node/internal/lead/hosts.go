@@ -80,7 +80,8 @@ func (p *hostPlacer) place(ctx context.Context) error {
 	before := p.moving
 	p.moving = map[string]time.Time{}
 	for _, id := range moving {
-		if p.moving[id] = before[id]; before[id].IsZero() {
+		p.moving[id] = before[id]
+		if before[id].IsZero() {
 			p.moving[id] = time.Now()
 		}
 	}

@@ -194,7 +194,7 @@ func TestNetChangesOfRandomTransactions(t *testing.T) {
 
 func TestSetsWithDDL_Slow(t *testing.T) {
 	setup := []string{"create type mood as enum ('sad', 'ok')", "create table labels as select 'sad'::mood", "create view v as select 1"}
-	for table := range strings.FieldsSeq("again columns retyped foreign_ddl replaced reloaded") {
+	for _, table := range strings.Fields("again columns retyped foreign_ddl replaced reloaded") {
 		setup = append(setup, fmt.Sprintf("create table %[1]s (id int primary key, a text); insert into %[1]s values (1, 'a'), (2, null)", table))
 	}
 	r := recording.New(t, setup...)
@@ -277,7 +277,7 @@ func checkSelections(t *testing.T, r *recording.Recording, commits []recording.C
 }
 
 func twoRows(tables string) (setup []string) {
-	for table := range strings.FieldsSeq(tables) {
+	for _, table := range strings.Fields(tables) {
 		setup = append(setup, fmt.Sprintf("create table %[1]s (id int primary key, n int); insert into %[1]s values (1, 1), (2, 2)", table))
 	}
 	return setup
