@@ -49,6 +49,10 @@ func (b *Backend) RefuseLiveOwner(ctx context.Context) error {
 	return nil
 }
 
+// instanceBackoff is no longer than the interval of heartbeats, which begin after the check. Another writer may complete the
+// check during the delay, and the node must not use the store while it seems silent.
+var instanceBackoff = retry.Backoff{Min: time.Second, Max: backup.HeartbeatInterval}
+
 // refuseSecondInstance returns once it is known whether this is the node's only instance, with an error if it is not.
 // Those who write report the failures of the store.
 func (o *Objects) refuseSecondInstance(ctx context.Context) error {
@@ -57,7 +61,7 @@ func (o *Objects) refuseSecondInstance(ctx context.Context) error {
 		if err == nil || errors.Is(err, backup.ErrSecondInstance) {
 			return err
 		}
-		if err := retry.Sleep(ctx, upkeepBackoff.After(failures)); err != nil {
+		if err := retry.Sleep(ctx, instanceBackoff.After(failures)); err != nil {
 			return err
 		}
 	}
