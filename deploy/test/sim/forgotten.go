@@ -39,7 +39,7 @@ func (m *managed) findForgotten() {
 	}
 }
 
-// knownAmong returns the IDs of those directories that the nodes follow, have replaced, or await.
+// knownAmong returns the IDs of those directories that the nodes follow, have fenced, have replaced, or await.
 func (m *managed) knownAmong(directories []*directory) (known []string, _ error) {
 	req := &pb.WatchPrimaryRequest{}
 	for _, d := range directories {
@@ -49,9 +49,17 @@ func (m *managed) knownAmong(directories []*directory) (known []string, _ error)
 	if err != nil {
 		return nil, err
 	}
+	if status.GetFollow().GetTakeOver().GetId() != "" { // the view then omits the directory that main still belongs to
+		for _, d := range directories {
+			if uint32(d.timeline) == status.GetFollow().GetTimeline() {
+				known = append(known, d.id)
+			}
+		}
+	}
 	err = m.source.w.command(m.source.name, func(ctx context.Context, client *pageapi.Client) error {
 		view, err := client.WatchPrimary(ctx, req)
-		known = append(view.GetReplaced(), view.GetFollowed(), status.GetFollow().GetTakeOver().GetId())
+		known = append(known, view.GetReplaced()...)
+		known = append(known, view.GetFollowed(), status.GetFollow().GetTakeOver().GetId())
 		return err
 	})
 	return known, err
@@ -68,6 +76,22 @@ func (m *managed) restartForgotten(view *pb.PrimaryView) error {
 			h.terminate()
 		}
 		return fmt.Errorf("%s runs a forgotten server", h.name)
+	}
+	return nil
+}
+
+// attachHolder follows the advice of doctor after a recovery during a take-over. A copy does that by itself only if the
+// nodes' role has a password, which it lacks here.
+func (m *managed) attachHolder(name string) error {
+	for _, h := range m.hosts {
+		server := h.lastServer()
+		if h.name != name || server == nil {
+			continue
+		}
+		return m.source.w.admin(m.source.name, func(ctx context.Context, admin pb.AdminServiceClient) error {
+			_, err := admin.Attach(ctx, &pb.AttachRequest{Conninfo: server.directory.successor.Conninfo()})
+			return err
+		})
 	}
 	return nil
 }

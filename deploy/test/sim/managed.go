@@ -199,6 +199,9 @@ func (m *managed) settle() error {
 	if err := m.restartForgotten(view); err != nil {
 		return err
 	}
+	if view.NeedsAttach && view.Holder != nil && view.Followed == "" {
+		return errors.Join(errors.New("the recovered nodes do not know the successor's address"), m.attachHolder(view.Holder.Name))
+	}
 	if view.Holder != nil || view.Refusal == "" {
 		m.refusedSince = time.Time{}
 	} else if m.refusedSince.IsZero() {
