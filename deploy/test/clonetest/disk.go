@@ -74,12 +74,31 @@ func (d *Disk) Unmount(ctx context.Context) error {
 	if err := errors.Join(err, eventually("the disk is unmounted", func() error { return unix.Unmount(d.dir, 0) })); err != nil {
 		return err
 	}
+	if err := d.detachCopies(); err != nil {
+		return err
+	}
 	return eventually("nothing uses the disk", func() error {
 		if used, err := exec.CommandContext(ctx, "losetup", "-j", d.image).Output(); err != nil || len(used) > 0 {
 			return fmt.Errorf("%s (%v)", used, err)
 		}
 		return nil
 	})
+}
+
+// detachCopies removes the mount from namespaces that other programs have created meanwhile, where it would keep the loop
+// device in use. The kernel does that when the mount point is deleted, so the directory is deleted and created again.
+func (d *Disk) detachCopies() error {
+	info, err := os.Stat(d.dir)
+	if err != nil {
+		return err
+	}
+	if err := os.Remove(d.dir); err != nil {
+		return err
+	}
+	if err := os.Mkdir(d.dir, 0o700); err != nil {
+		return err
+	}
+	return os.Chmod(d.dir, info.Mode())
 }
 
 func command(ctx context.Context, name string, args ...string) error {
