@@ -7,7 +7,8 @@ usage() {
 	cat <<END
 usage: $0 COMMAND
 
-  start          start everything on free ports, read a page, and print a link to the console
+  start          start everything on free ports, read a page, and print a link to the console;
+                 if the directory has a cluster, as after a reboot, continue with that
   start --disk SIZE
                  likewise, but the database lives on the nodes: "everpage primary" runs it within SIZE, with a spare
   move           stop that primary, so that the spare takes over, and start a new spare
@@ -261,7 +262,8 @@ resume_database() {
 
 move() {
 	local name old=primary new=primary2
-	has_limit || fail "only a primary with a limit can move; stop the cluster, and run: $0 start --disk 256MB"
+	is_running || fail "the cluster in $dir is stopped; continue it with: $0 start"
+	has_limit || fail "only a primary with a limit can move; delete this cluster with \"$0 stop\", and run: $0 start --disk 256MB"
 	(($(running_nodes) >= 2)) || fail "a move needs at least two running nodes; start another with: $0 restart NODE"
 	use_postgres "$(cat "$dir/programs")"
 	for name in primary primary2; do
@@ -273,6 +275,7 @@ move() {
 	terminate pgbench TERM
 	terminate "$old" TERM
 	await "$new" "the spare to take over" is_serving "$new"
+	record_holder
 	start_copy "$old"
 	start_pgbench
 	echo "the primary runs in $copies/$new, within $(cat "$dir/limit")"
@@ -355,13 +358,27 @@ make_synchronous() {
 	sql 'SELECT pg_reload_conf()' >/dev/null
 }
 
-# resume starts what "stop --keep" has stopped.
+# is_running reports whether any server of the cluster is running.
+is_running() {
+	local name
+	for name in primary primary2 "${nodes[@]}" console; do
+		if alive "$name"; then
+			return 0
+		fi
+	done
+	return 1
+}
+
+# resume starts an existing cluster, however it was stopped. Only "stop" deletes one.
 resume() {
 	local name number
+	[ -e "$dir/created" ] || fail "the cluster in $dir is incomplete, or from an earlier release; delete it with: $0 stop"
+	! is_running || fail "a cluster is already running in $dir; to start it again, first run: $0 stop --keep"
 	[ -z "$1" ] || [ "$1" = "$(cat "$dir/limit")" ] || fail "the cluster in $dir was made with another --disk; continue it with \"$0 start\", or delete it with: $0 stop"
 	while read -r name number; do
 		! port_in_use "$number" || fail "port $number of $name is in use"
 	done <"$dir/ports"
+	remove_mounts
 	use_postgres "$(cat "$dir/programs")"
 	say "The cluster in $dir"
 	for name in "${nodes[@]}"; do
@@ -382,15 +399,8 @@ start() {
 	local limit=${1:-} name programs preferred=5430
 	command -v "$everpage" >/dev/null || fail "$everpage was not found: run make build"
 	if exists; then
-		for name in primary primary2 "${nodes[@]}" console; do
-			! alive "$name" || fail "a cluster is already running in $dir; stop it with: $0 stop"
-		done
-		remove_mounts
-		if [ -e "$dir/kept" ]; then
-			resume "$limit"
-			return
-		fi
-		rm -rf "$dir" "$copies" # left behind by a reboot
+		resume "$limit"
+		return
 	fi
 	if [ -n "$pgport" ] && port_in_use "$pgport"; then
 		fail "port $pgport of EVERPAGE_CLUSTER_PGPORT is in use"
@@ -434,6 +444,7 @@ start() {
 		make_synchronous
 	fi
 	quietly retention set 1d --yes
+	touch "$dir/created"
 	introduce
 }
 
@@ -466,7 +477,7 @@ So that commands such as status, doctor and changes reach these nodes, whichever
   export EVERPAGE_SERVER=$(servers)
 For a new link to the console:
   $0 console
-When you have finished (--keep keeps the database for the next start):
+To stop everything and delete the database (--keep keeps it for the next start):
   $0 stop
 END
 }
@@ -524,7 +535,6 @@ start | stop)
 	;;
 "stop --keep")
 	require_cluster
-	touch "$dir/kept"
 	stop_processes
 	echo "stopped the cluster; continue it with: $0 start"
 	;;

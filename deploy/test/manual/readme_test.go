@@ -96,6 +96,48 @@ func TestLocalCluster_Slow(t *testing.T) {
 	resumeAfterMove(t, r)
 }
 
+// Only "stop" deletes the database. Killing all of the cluster's processes on the test's machine stands in for a reboot.
+func TestLocalClusterOutlastsACrash_Slow(t *testing.T) {
+	t.Parallel()
+	r := newLocalClusterReader(t)
+	const crash = `pids=$(pgrep -f '/tmp/[e]verpage-cluster|[p]ostgres: '); kill -STOP $pids; kill -KILL $pids; ` +
+		`while pgrep -f '/tmp/[e]verpage-cluster|[p]ostgres: ' >/dev/null; do sleep 0.1; done`
+	for _, flags := range []string{"", "--disk 256MB"} {
+		out := r.must("node1#", "EVERPAGE_CLUSTER_SCALE=1 deploy/local-cluster.sh start "+flags)
+		psql := regexp.MustCompile(`psql '.*'`).FindString(out)
+		if flags != "" {
+			r.must("node1#", "deploy/local-cluster.sh move")
+		}
+		r.must("node1#", psql+" -c 'CREATE TABLE mine AS SELECT 4711 AS id'")
+		out, err := r.run("node1#", "deploy/local-cluster.sh start")
+		if err == nil || !strings.Contains(out, "stop --keep") {
+			t.Errorf("a second start must advise keeping the database: %v\n%s", err, out)
+		}
+
+		r.must("node1#", crash)
+		out, err = r.run("node1#", "deploy/local-cluster.sh move")
+		if err == nil || !strings.Contains(out, "continue it with: deploy/local-cluster.sh start") {
+			t.Errorf("a move in a stopped cluster must advise starting it: %v\n%s", err, out)
+		}
+		r.must("node1#", "EVERPAGE_CLUSTER_SCALE=1 deploy/local-cluster.sh start "+flags)
+		if out := r.must("node1#", psql+" -At -c 'TABLE mine'"); strings.TrimSpace(out) != "4711" {
+			t.Errorf("start %s: the table has %q after a crash", flags, out)
+		}
+		r.must("node1#", "deploy/local-cluster.sh stop")
+	}
+
+	// A start that has failed leaves its logs until "stop".
+	if out, err := r.run("node1#", "deploy/local-cluster.sh start --disk nonsense"); err == nil {
+		t.Fatalf("start with an invalid size succeeded:\n%s", out)
+	}
+	r.must("node1#", crash)
+	out, err := r.run("node1#", "deploy/local-cluster.sh start")
+	if err == nil || !strings.Contains(out, "delete it with: deploy/local-cluster.sh stop") {
+		t.Errorf("start after a failed one: %v\n%s", err, out)
+	}
+	r.must("node1#", "test -s /tmp/everpage-cluster/primary.log && deploy/local-cluster.sh stop")
+}
+
 // resumeAfterMove checks that the copy which was stopped last continues. If the other one did, that would be a
 // take-over, which empties unlogged tables.
 func resumeAfterMove(t *testing.T, r *reader) {
