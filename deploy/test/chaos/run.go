@@ -9,6 +9,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"runtime"
+	"slices"
 	"strings"
 	"syscall"
 	"time"
@@ -365,27 +366,33 @@ func (r *run) settled(ctx context.Context) error {
 	if err := r.cluster.Settled(ctx, r.o.shards*r.o.replicas); err != nil {
 		return err
 	}
-	for {
-		list, err := r.cluster.Nodes[0].Members(ctx)
-		behind := 0
-		for _, m := range list {
-			if m.Readable < want {
-				behind++
-			}
-		}
-		if err == nil && behind == 0 {
-			break
-		}
-		select {
-		case <-ctx.Done():
-			return fmt.Errorf("%d nodes do not reach %s: %+v, error %v", behind, at, list, err)
-		case <-time.After(50 * time.Millisecond):
-		}
+	if err := r.awaitReadable(ctx, want); err != nil {
+		return err
 	}
 	if r.readers != nil {
 		r.readers.at(pageapi.Position{Branch: r.branch, LSN: want})
 	}
 	return nil
+}
+
+// awaitReadable waits until every node can read at an LSN. The deadline usually cuts off the last request, so the error
+// has the last list that was received.
+func (r *run) awaitReadable(ctx context.Context, want pg.LSN) error {
+	var behind []nodetest.Member
+	for {
+		list, err := r.cluster.Nodes[0].Members(ctx)
+		if err == nil {
+			behind = slices.DeleteFunc(list, func(m nodetest.Member) bool { return m.Readable >= want })
+			if len(behind) == 0 {
+				return nil
+			}
+		}
+		select {
+		case <-ctx.Done():
+			return fmt.Errorf("nodes do not reach %s: %+v; the last request's error: %v", want, behind, err)
+		case <-time.After(50 * time.Millisecond):
+		}
+	}
 }
 
 // compare ends the load, looks for every commit that returned, stops the primary cleanly, compares every page with its files, and goes on.
