@@ -3,7 +3,7 @@ SHELL := /bin/bash
 GO ?= go
 BIN := bin/everpage
 # The newest release in the table of docs/upgrading.md. Programs that were written for it must keep working.
-RELEASE := 0.7
+RELEASE := 0.8
 
 # Building, the demo, lint and the tests use the same flags, so they share Go's build cache. The flags leave out the
 # profile, debug information, and inlining in large modules whose speed hardly counts. Packages and benchmarks use the
@@ -234,7 +234,7 @@ optimized: ## build bin/everpage with the profile cmd/everpage/default.pgo, as i
 
 .PHONY: package
 package: export PLATFORMS ?= linux/amd64 linux/arm64 darwin/amd64 darwin/arm64
-package: ## dist/: tarballs, Debian packages and checksums for PLATFORMS (default all four); VERSION=0.8.0 names a release
+package: ## dist/: tarballs, Debian packages and checksums for PLATFORMS (default all four); VERSION=0.9.0 names a release
 	@deploy/package/build.sh $(VERSION)
 
 .PHONY: uninstall

@@ -9,7 +9,7 @@ import (
 )
 
 // release is the version of this source tree. `make package VERSION=…` overrides it.
-var release = "0.8.0-dev"
+var release = "0.9.0-dev"
 
 // Build identifies a build of Everpage and the data formats that it supports.
 type Build struct {

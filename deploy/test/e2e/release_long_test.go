@@ -47,6 +47,13 @@ func TestRollingUpgrade(t *testing.T) {
 	t.Run("0.7 second copy", func(t *testing.T) { testReleasedCopy(t, releaseBefore(t, "0.7"), 3) })
 	t.Run("0.7 small primary", func(t *testing.T) { testReleasedSmallPrimary(t, releaseBefore(t, "0.7"), 3) })
 	t.Run("0.7 pending take-over", func(t *testing.T) { testReleasedTakeOver(t, releaseBefore(t, "0.7"), 3) })
+	t.Run("0.8", func(t *testing.T) { testRollingUpgrade(t, releaseBefore(t, "0.8"), allowsDowngrade) })
+	t.Run("0.8 sources", func(t *testing.T) { testRollingSources(t, releaseBefore(t, "0.8")) })
+	t.Run("0.8 mounted primary", func(t *testing.T) { testReleasedPrimary(t, releaseBefore(t, "0.8"), 3) })
+	t.Run("0.8 small replica", func(t *testing.T) { testReleasedReplica(t, releaseBefore(t, "0.8"), 3) })
+	t.Run("0.8 second copy", func(t *testing.T) { testReleasedCopy(t, releaseBefore(t, "0.8"), 3) })
+	t.Run("0.8 small primary", func(t *testing.T) { testReleasedSmallPrimary(t, releaseBefore(t, "0.8"), 3) })
+	t.Run("0.8 pending take-over", func(t *testing.T) { testReleasedTakeOver(t, releaseBefore(t, "0.8"), 3) })
 }
 
 // upgradeEnd is what follows the upgrade of the last node.

@@ -39,7 +39,7 @@ func TestDataOfEarlierReleases(t *testing.T) {
 		t.Parallel()
 		testReleasedReplica(t, releaseBefore(t, "0.5"), 1)
 	})
-	for _, version := range []string{"0.6", "0.7"} {
+	for _, version := range []string{"0.6", "0.7", "0.8"} {
 		t.Run(version+" mounted primary", func(t *testing.T) {
 			t.Parallel()
 			testReleasedPrimary(t, releaseBefore(t, version), 1)
@@ -53,19 +53,21 @@ func TestDataOfEarlierReleases(t *testing.T) {
 		t.Parallel()
 		testReleasedEviction(t, releaseBefore(t, "0.6"), 1)
 	})
-	t.Run("0.7 small replica", func(t *testing.T) {
-		t.Parallel()
-		testReleasedReplica(t, releaseBefore(t, "0.7"), 1)
-	})
-	t.Run("0.7 small primary", func(t *testing.T) {
-		t.Parallel()
-		testReleasedSmallPrimary(t, releaseBefore(t, "0.7"), 1)
-	})
-	t.Run("0.7 pending take-over", func(t *testing.T) {
-		t.Parallel()
-		testReleasedTakeOver(t, releaseBefore(t, "0.7"), 1)
-	})
-	for _, version := range []string{"0.3", "0.4", "0.5", "0.6", "0.7"} {
+	for _, version := range []string{"0.7", "0.8"} {
+		t.Run(version+" small replica", func(t *testing.T) {
+			t.Parallel()
+			testReleasedReplica(t, releaseBefore(t, version), 1)
+		})
+		t.Run(version+" small primary", func(t *testing.T) {
+			t.Parallel()
+			testReleasedSmallPrimary(t, releaseBefore(t, version), 1)
+		})
+		t.Run(version+" pending take-over", func(t *testing.T) {
+			t.Parallel()
+			testReleasedTakeOver(t, releaseBefore(t, version), 1)
+		})
+	}
+	for _, version := range []string{"0.3", "0.4", "0.5", "0.6", "0.7", "0.8"} {
 		t.Run(version+" sources", func(t *testing.T) {
 			t.Parallel()
 			testReleasedSources(t, releaseBefore(t, version))
@@ -88,6 +90,8 @@ func TestDataOfEarlierReleases(t *testing.T) {
 		{name: "0.6 encrypted", version: "0.6", encrypted: true},
 		{name: "0.7", version: "0.7", clones: true},
 		{name: "0.7 encrypted", version: "0.7", encrypted: true},
+		{name: "0.8", version: "0.8", clones: true},
+		{name: "0.8 encrypted", version: "0.8", encrypted: true},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			t.Parallel()

@@ -250,9 +250,19 @@ func (r releasedReplica) evictDifferingPages(table string) {
 	}
 }
 
-// evictedPages counts a table's evicted pages, and those of them with a difference. It reads the files of releases 0.6 and
-// 0.7 without package overlay, whose formats may change.
+// evictedPages counts a table's evicted pages, and those of them with a difference.
 func (r *releasedMount) evictedPages(table string) (evicted, differing int) {
+	files, err := overlay.ReadEvictions(r.overlay())
+	noError(r.t, err)
+	if len(files) == 0 {
+		return r.evictedPagesInMapFiles(table)
+	}
+	counts := files[forkOf(r.t, r.server, table)]
+	return counts.Pages, counts.Differing
+}
+
+// evictedPagesInMapFiles is evictedPages for releases 0.6 and 0.7, which have a file for each page map.
+func (r *releasedMount) evictedPagesInMapFiles(table string) (evicted, differing int) {
 	const mapHeader, stateEvicted, entrySize, lengthOffset = 512, 2, 16, 12
 	const mapName = "select concat_ws('.', dattablespace, oid, pg_relation_filenode('%s'), 0, 0) from pg_database where datname = 'postgres'"
 	path := filepath.Join(r.overlay(), ".everpage", "pages", mustQuery(r.t, r.server.URI("postgres"), fmt.Sprintf(mapName, table)))
