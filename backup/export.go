@@ -77,6 +77,9 @@ func (u *Uploader) shards(ctx context.Context, branch uint32, shards []placement
 			return err
 		}
 		c, err := u.extend(ctx, shardKey{branch, shard}, cut, to)
+		if errors.Is(err, chunk.ErrNotHere) && u.hasLeft(branch, shard) {
+			continue // its new node uploads it
+		}
 		if store.IsDamage(err) {
 			damage = cmp.Or(damage, err)
 			continue
@@ -90,6 +93,11 @@ func (u *Uploader) shards(ctx context.Context, branch uint32, shards []placement
 		}
 	}
 	return errors.Join(g.finish(ctx), damage)
+}
+
+// hasLeft reports whether a shard that this node was to upload is no longer its own.
+func (u *Uploader) hasLeft(branch uint32, shard placement.Shard) bool {
+	return shard != placement.Metadata && !slices.Contains(u.opt.Registry.Mine(branch), shard)
 }
 
 // extend exports the next layer of a shard; nil if the shard has reached cut.

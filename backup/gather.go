@@ -247,7 +247,11 @@ func (u *Uploader) publish(ctx context.Context, branch uint32, epoch uint64, cha
 	for i, c := range changes {
 		refs[i].Object = object.Name
 		ref := refs[i].String()
-		if err := u.opt.Registry.Set(ctx, branch, c.key.shard, c.old, Next{ref, c.manifest.Hi, oldest}); err != nil {
+		err := u.opt.Registry.Set(ctx, branch, c.key.shard, c.old, Next{ref, c.manifest.Hi, oldest})
+		if errors.Is(err, ErrConflict) && u.opt.Registry.Current(branch, c.key.shard) != c.old {
+			err = shardChangedError{err}
+		}
+		if err != nil {
 			errs = append(errs, fmt.Errorf("manifest of shard %d: %w", c.key.shard, err))
 			continue
 		}

@@ -13,6 +13,11 @@ import (
 // upload took so long that its objects may have been collected.
 var ErrConflict = errors.New("the shard's manifest or owner was changed concurrently, or its objects may have been deleted")
 
+// shardChangedError is an ErrConflict whose cause is that the shard has another epoch or manifest by now.
+type shardChangedError struct{ error }
+
+func (e shardChangedError) Unwrap() error { return e.error }
+
 // Current is the agreed state of a shard's backup.
 type Current struct {
 	Ref   string // "": nothing was uploaded yet

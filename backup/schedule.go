@@ -57,12 +57,7 @@ func (u *Uploader) Run(ctx context.Context) error {
 				asked <- err
 				continue
 			}
-			err = u.upload(ctx)
-			for range maxOvertaken {
-				if ctx.Err() == nil && (errors.Is(err, ErrConflict) || errors.Is(err, store.ErrNotExist)) {
-					err = u.upload(ctx)
-				}
-			}
+			err = u.uploadAwaited(ctx)
 			u.schedule.awaited = nil
 		case <-tick.C:
 			u.schedule.look()
@@ -91,8 +86,32 @@ func (u *Uploader) Run(ctx context.Context) error {
 	}
 }
 
-// maxOvertaken is how often an upload that somebody waits for is made again at once, where a collection or another node was faster. Others have their time.
+// maxOvertaken is how often an upload that somebody waits for is made again at once because a collection was faster.
 const maxOvertaken = 2
+
+// uploadAwaited is an upload that somebody waits for. It tries again at once in two cases:
+//
+//   - Shards got other replicas or manifests meanwhile. The cut stays, so only those that are still below it are
+//     exported again. This needs no limit: each repetition takes a further change, and a rebalancing ends.
+//   - A collection has taken objects that the upload needs. It starts over, up to maxOvertaken times.
+func (u *Uploader) uploadAwaited(ctx context.Context) error {
+	err := u.upload(ctx)
+	overtaken := 0
+	for ctx.Err() == nil {
+		_, changed := errors.AsType[shardChangedError](err)
+		collected := errors.Is(err, ErrConflict) || errors.Is(err, store.ErrNotExist)
+		switch {
+		case changed:
+			err = u.round(ctx, true)
+		case collected && overtaken < maxOvertaken:
+			overtaken++
+			err = u.upload(ctx)
+		default:
+			return err
+		}
+	}
+	return err
+}
 
 // upload uploads all that is new, and does all merges that are due.
 func (u *Uploader) upload(ctx context.Context) error {
