@@ -64,12 +64,7 @@ var (
 )
 
 // ReachesFork reports whether a parent that is recovered up to end has the state at which a child forks.
-func ReachesFork(end, fork pg.LSN) bool {
-	if end != 0 && end%pg.BlockSize == 0 { // no record ends within a page header
-		end += wal.LongPageHeaderSize
-	}
-	return end >= fork
-}
+func ReachesFork(end, fork pg.LSN) bool { return wal.Reaches(end, fork) }
 
 // Reach says what can be recovered. It fails only if a root is malformed.
 func (c *Contents) Reach() (*Reach, error) {

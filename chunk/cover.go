@@ -223,10 +223,9 @@ func (s *Store) own(branch uint32, keys ...format.CoverKey) (from pg.LSN, err er
 	return max(from, at), nil
 }
 
-// onlyHeaderUpTo reports whether nothing but the header of a WAL page lies between Resume and a later LSN. A
-// short header and the smallest record are larger than a long header.
+// onlyHeaderUpTo reports whether nothing but the header of a WAL page lies between Resume and a later LSN.
 func (p *Progress) onlyHeaderUpTo(at pg.LSN) bool {
-	return p.Resume%pg.BlockSize == 0 && p.Resume >= max(p.Start, p.Fork, 1) && at == p.Readable && at <= p.Resume+wal.LongPageHeaderSize
+	return p.Resume%pg.BlockSize == 0 && p.Resume >= max(p.Start, p.Fork, 1) && at == p.Readable && wal.Reaches(p.Resume, at)
 }
 
 // reached records that imports may add versions up to at. An import begins with a flush, so the persisted highest LSN

@@ -23,6 +23,11 @@ type Line struct {
 // SegmentSize returns the WAL segment size.
 func (l *Line) SegmentSize() wal.SegmentSize { return wal.SegmentSize(l.Control.WALSegmentSize) }
 
+// TimelineOfState returns the oldest timeline that has the state at a position.
+func (l *Line) TimelineOfState(at pg.LSN) pg.TimelineID {
+	return l.History.TimelineOfState(at, l.SegmentSize())
+}
+
 // Line describes the WAL up to a position.
 func (c *Client) Line(ctx context.Context, at Position) (*Line, error) {
 	st, err := c.State(ctx, at)

@@ -100,7 +100,8 @@ func (h History) Format() []byte {
 	return []byte(b.String())
 }
 
-// TimelineAt returns the timeline that WAL starting at lsn belongs to (tliOfPointInHistory).
+// TimelineAt returns the timeline that WAL starting at lsn belongs to (tliOfPointInHistory). It is about bytes of
+// WAL; for the position of a read, use TimelineOfState.
 func (h History) TimelineAt(lsn pg.LSN) pg.TimelineID {
 	for _, e := range h.Parents {
 		if lsn < e.Switch {

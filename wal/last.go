@@ -35,10 +35,7 @@ func ReadTail(src Source, opts ReaderOptions, at pg.LSN) (*Tail, error) {
 
 // lastRecord reads the segment that holds an LSN from its start, and earlier ones only where no record ends there.
 func lastRecord(src Source, opts ReaderOptions, at pg.LSN) (*Tail, error) {
-	page := at - at%pg.BlockSize
-	if at-page <= ShortPageHeaderSize || at-opts.SegmentSize.Floor(at) <= LongPageHeaderSize {
-		at = page // no record ends in a page header, which may not have been written yet
-	}
+	at = opts.SegmentSize.BeforeHeader(at) // which may not have been written yet
 	opts.End, opts.Growing = at, false
 	r, err := NewReader(src, opts)
 	if err != nil {

@@ -190,7 +190,7 @@ func (p *Pipeline) Drain(ctx context.Context, r Reader) error {
 		if err != nil {
 			readable := r.Position()
 			if errors.Is(err, wal.ErrMore) {
-				readable, err = skipPageHeader(r.Received(), p.segment), nil
+				readable, err = wal.SegmentSize(p.segment).SkipHeader(r.Received()), nil
 			}
 			return errors.Join(err, p.commit(readable, r.Position()))
 		}
@@ -206,18 +206,6 @@ func (p *Pipeline) Drain(ctx context.Context, r Reader) error {
 			}
 		}
 	}
-}
-
-// skipPageHeader advances an LSN at a WAL page boundary past the page header. No record can end within the header, and
-// a server that has just begun a page reports the LSN after it as its position.
-func skipPageHeader(lsn pg.LSN, segmentSize uint32) pg.LSN {
-	switch {
-	case lsn%pg.BlockSize != 0:
-		return lsn
-	case segmentSize != 0 && lsn%pg.LSN(segmentSize) == 0:
-		return lsn + wal.LongPageHeaderSize
-	}
-	return lsn + wal.ShortPageHeaderSize
 }
 
 // PassPageHeader makes the header readable if a lineage ends at a WAL page boundary, as Drain does. Layers end before
@@ -238,7 +226,7 @@ func PassPageHeader(store *chunk.Store, branch uint32) error {
 	if err != nil {
 		return fmt.Errorf("lineage %d: %w", branch, err)
 	}
-	progress.Readable = skipPageHeader(progress.Readable, n.WALSegmentSize)
+	progress.Readable = wal.SegmentSize(n.WALSegmentSize).SkipHeader(progress.Readable)
 	return w.Commit(progress)
 }
 

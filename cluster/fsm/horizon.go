@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"everpage/cluster/command"
+	"everpage/wal"
 	"everpage/wal/pg"
 )
 
@@ -48,6 +49,14 @@ func (s *State) Keeper(branch uint32, at pg.LSN) uint32 {
 		branch = b.Parent
 	}
 	return branch
+}
+
+// ForksBeforeHeader reports whether a lineage leaves that of a position at the start of a WAL page, and the position is
+// in that page's header. The lineage then has the position's state, although their keepers differ.
+func (s *State) ForksBeforeHeader(branch uint32, at command.Position) bool {
+	size := wal.SegmentSize(s.SystemOf(at.Branch).WALSegmentSize)
+	keeper := s.Keeper(at.Branch, at.LSN)
+	return s.Keeper(branch, at.LSN) != keeper && s.Keeper(branch, size.BeforeHeader(at.LSN)) == keeper
 }
 
 // forkable refuses a fork at an LSN below which the parent's versions may be gone.

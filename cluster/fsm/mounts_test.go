@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"everpage/cluster/command"
+	"everpage/wal"
 	"everpage/wal/pg"
 )
 
@@ -63,6 +64,28 @@ func TestMountMovesAcrossAFailover(t *testing.T) {
 	l.must(&command.SetMountBackup{Lease: before.Number, Pinned: before.Mount.Pinned, Backup: command.MountStored})
 	if len(l.s.Pins(1)) != 0 || l.s.OldestLease(1) != 0 || l.s.OldestLease(2) != 400 || l.s.Leases[0].Mount.Backup == command.MountStored {
 		t.Errorf("after the move: %+v", l.s.Leases)
+	}
+}
+
+func TestMountAfterAPageHeaderHoldsALineageThatForksBeforeIt(t *testing.T) {
+	const fork pg.LSN = 0x2000000
+	const afterHeader = fork + wal.LongPageHeaderSize
+	for name, c := range map[string]struct {
+		format   uint32
+		at, held pg.LSN
+	}{
+		"after the header":     {SuccessorFormat + 1, afterHeader, afterHeader},
+		"after a record":       {SuccessorFormat + 1, afterHeader + 24, 0},
+		"beside older members": {SuccessorFormat, afterHeader, 0},
+	} {
+		l := failedOver(t)
+		l.must(&command.SetBranch{Number: 3, Parent: 2, Fork: fork, Timeline: 3, Imported: true, Main: true})
+		l.must(mountAt("standby", 2, c.at))
+		l.s.Format = c.format
+		l.s.Follow.WALSegmentSize = wal.DefaultSegmentSize
+		if got := l.s.OldestLease(3); got != c.held {
+			t.Errorf("%s: the new lineage is held at %s, want %s", name, got, c.held)
+		}
 	}
 }
 

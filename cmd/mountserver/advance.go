@@ -116,7 +116,7 @@ func (e *evictor) chooseBase(ctx context.Context, from pageapi.Position, want go
 	}
 	to = pageapi.Position{Branch: line.Branch, LSN: min(want.lsn, line.End)}
 	switch { // the position of a switch belongs to both timelines
-	case line.History.TimelineAt(to.LSN-1) > want.timeline:
+	case line.TimelineOfState(to.LSN) > want.timeline:
 		return to, fp, errDiverged
 	case to.LSN <= from.LSN, line.History.TimelineAt(to.LSN) < want.timeline:
 		return to, fp, errNodesBehind
@@ -126,7 +126,7 @@ func (e *evictor) chooseBase(ctx context.Context, from pageapi.Position, want go
 		if err != nil {
 			return to, fp, err
 		}
-		if old.History.TimelineAt(from.LSN-1) != line.History.TimelineAt(from.LSN-1) {
+		if old.TimelineOfState(from.LSN) != line.TimelineOfState(from.LSN) {
 			return to, fp, errDiverged
 		}
 	}

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"everpage/pageapi"
+	"everpage/wal"
 	"everpage/wal/pg"
 )
 
@@ -38,6 +39,43 @@ func TestBaseMovesOnlyWithinTheServersHistory(t *testing.T) {
 				t.Errorf("the base is at %s", e.dir.Base().LSN)
 			}
 		})
+	}
+}
+
+// A lineage that ends at a page boundary is readable up to the end of the next header, which lies beyond a fork there.
+func TestBaseMovesAcrossAForkAtAPageBoundary(t *testing.T) {
+	const segment, page pg.LSN = 0x2000000, 0x1FFE000
+	for name, c := range map[string]struct {
+		fork, base pg.LSN
+		want       error
+	}{
+		"at a segment":                       {segment, segment, nil},
+		"after the header of a segment":      {segment, segment + wal.LongPageHeaderSize, nil},
+		"after the header of a page":         {page, page + wal.ShortPageHeaderSize, nil},
+		"after a record beyond the fork":     {segment, segment + wal.LongPageHeaderSize + 24, errDiverged},
+		"beyond the short header of a page":  {page, page + wal.LongPageHeaderSize, errDiverged},
+		"after the header of the later page": {page, segment + wal.LongPageHeaderSize, errDiverged},
+	} {
+		t.Run(name, func(t *testing.T) {
+			e := newEvictor(t, fakeNode{failover: c.fork}, pageapi.MountStandby)
+			from := pageapi.Position{Branch: 1, LSN: c.base}
+			_, _, err := e.chooseBase(t.Context(), from, goal{endLSN, 2})
+			if !errors.Is(err, c.want) {
+				t.Errorf("got %v, want %v", err, c.want)
+			}
+		})
+	}
+}
+
+func TestGoalAfterAPageHeaderIsOnBothTimelines(t *testing.T) {
+	const fork pg.LSN = 0x2000000
+	e := newEvictor(t, fakeNode{failover: fork}, pageapi.MountStandby)
+	from := pageapi.Position{Branch: 1, LSN: fork - 64}
+	for _, timeline := range []pg.TimelineID{1, 2} {
+		_, _, err := e.chooseBase(t.Context(), from, goal{fork + wal.LongPageHeaderSize, timeline})
+		if err != nil {
+			t.Errorf("on timeline %d: %v", timeline, err)
+		}
 	}
 }
 

@@ -102,7 +102,7 @@ func (e *evictor) copyInProgress(ctx context.Context, c pg.ControlFile) (goal, e
 		return found, err
 	}
 	at, err := firstPosition(base, line.End, hasPages)
-	return goal{at, line.History.TimelineAt(at - 1)}, err
+	return goal{at, line.TimelineOfState(at)}, err
 }
 
 // firstPosition bisects (after, end] for the position from which on a condition holds. It returns 0 if there is none.

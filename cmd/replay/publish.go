@@ -79,11 +79,7 @@ func (f *feed) diffInPlace(rec *wal.Record, original, inPlace patch) {
 	raw[len(raw)-len(rec.Main)+4] = 0 // the location follows the OID
 	binary.LittleEndian.PutUint32(raw[wal.RecordHeaderSize-4:], wal.RecordCRC(raw))
 	for i, at := 0, rec.Start; i < len(raw); i, at = i+1, at+1 {
-		if f.size.Offset(at) == 0 {
-			at += wal.LongPageHeaderSize
-		} else if at%pg.BlockSize == 0 {
-			at += wal.ShortPageHeaderSize
-		}
+		at = f.size.SkipHeader(at)
 		if raw[i] != rec.Raw[i] {
 			original[at], inPlace[at] = rec.Raw[i], raw[i]
 		}

@@ -34,6 +34,7 @@ func (b *builder) standby() error {
 	}
 	before, history := tli, b.o.Parents
 	if h := b.o.Standby.History; h.Timeline != 0 {
+		// The server checks the timeline of the byte before its minimum recovery point, even if that is in a page header.
 		before, tli = h.TimelineAt(redo-1), h.TimelineAt(redo)
 		history = h.File(tli)
 	}

@@ -28,10 +28,7 @@ const (
 func switchTo(c *pg.ControlFile, w wal.Tail) (from pg.LSN, data []byte) {
 	const room = 512 // for a page header and the checkpoint, so that data is copied once
 	from, data = w.End-pg.LSN(len(w.Data)), append(make([]byte, 0, len(w.Data)+room), w.Data...)
-	c.CheckPoint = w.End
-	if w.End%pg.BlockSize == 0 {
-		c.CheckPoint += pg.LSN(pageHeaderSize(c, w.End))
-	}
+	c.CheckPoint = wal.SegmentSize(c.WALSegmentSize).SkipHeader(w.End)
 	c.Copy.Redo = c.CheckPoint
 	for rest := checkPointRecord(c, w.Last); len(rest) > 0; {
 		at := from + pg.LSN(len(data))
@@ -45,17 +42,10 @@ func switchTo(c *pg.ControlFile, w wal.Tail) (from pg.LSN, data []byte) {
 	return from, data
 }
 
-func pageHeaderSize(c *pg.ControlFile, at pg.LSN) int {
-	if uint64(at)%uint64(c.WALSegmentSize) == 0 {
-		return wal.LongPageHeaderSize
-	}
-	return wal.ShortPageHeaderSize
-}
-
 // appendPageHeader begins a page (AdvanceXLInsertBuffer). rest counts the bytes that are left of a record that an earlier page began with.
 func appendPageHeader(b []byte, c *pg.ControlFile, at pg.LSN, continues bool, rest int) []byte {
 	le := binary.LittleEndian
-	h := make([]byte, pageHeaderSize(c, at))
+	h := make([]byte, wal.SegmentSize(c.WALSegmentSize).HeaderSize(at))
 	info := uint16(0)
 	if continues {
 		info |= wal.PageFirstIsContrecord

@@ -22,7 +22,6 @@ import (
 	"everpage/cmd/replay"
 	"everpage/pageapi"
 	pb "everpage/pageapi/pagepb/everpage/v1"
-	"everpage/wal"
 	"everpage/wal/pg"
 )
 
@@ -187,10 +186,8 @@ func (j *job) attach(ctx context.Context) error {
 		if err := j.checkEnd(j.standby.Position()); err != nil {
 			return err
 		}
-		end := pg.LSN(h.NewestLsn)
-		if offset := end % pg.BlockSize; offset <= wal.LongPageHeaderSize { // the archive may not have that page yet
-			end -= offset
-		}
+		size := j.standby.Plan().System.SegmentSize
+		end := size.BeforeHeader(pg.LSN(h.NewestLsn)) // the archive may not have that page yet
 		err := j.standby.Advance(ctx, end)
 		if errors.As(err, new(*replay.UnreachedError)) && j.Replay.Primary == "" {
 			return fmt.Errorf("could not replay to the end of the history: %w; if that came from the primary, add --primary CONNINFO", err)

@@ -57,14 +57,12 @@ func UploadThrough(ctx context.Context, c *pageapi.Client, at pageapi.Resolution
 // endsBefore reports whether neither the uploaded pages nor the archived WAL that continues them reach a position on main.
 func endsBefore(resp *pb.BackupsResponse, at pageapi.Resolution) bool {
 	return slices.ContainsFunc(resp.Branches, func(b *pb.BranchBackup) bool {
-		newest := b.NewestLsn
-		if newest%pg.BlockSize == 0 { // the position skips the page header, and no record fits into that many bytes
-			newest += wal.LongPageHeaderSize
+		if b.Branch != at.Branch || wal.Reaches(pg.LSN(b.NewestLsn), at.LSN) {
+			return false
 		}
-		if archive := resp.GetArchive(); b.NewestLsn != 0 && archive.GetBeginLsn() <= b.NewestLsn {
-			newest = max(newest, archive.GetEndLsn())
-		}
-		return b.Branch == at.Branch && newest < uint64(at.LSN)
+		archive := resp.GetArchive()
+		continues := b.NewestLsn != 0 && archive.GetBeginLsn() <= b.NewestLsn
+		return !continues || archive.GetEndLsn() < uint64(at.LSN)
 	})
 }
 

@@ -11,7 +11,6 @@ import (
 	"everpage/backup"
 	"everpage/cmd/internal/values"
 	"everpage/pageapi"
-	"everpage/wal"
 	"everpage/wal/pg"
 )
 
@@ -150,7 +149,7 @@ func (c *rootChoice) hasLSN(root *backup.Root) bool {
 	}
 	if lineage != lineageOf(c.newest, c.target) {
 		sameHistory := root.SystemOf(root.Main).ID == c.newest.SystemOf(c.newest.Main).ID
-		if !sameHistory || timelineAt(root.History, at) != timelineAt(c.newest.History, at) {
+		if !sameHistory || timelineOfState(root, at) != timelineOfState(c.newest, at) {
 			return false
 		}
 	}
@@ -189,12 +188,7 @@ func lineageOf(root *backup.Root, target pageapi.Target) uint32 {
 	return root.Main
 }
 
-// timelineAt returns the timeline of the last record that ends at or before an LSN.
-func timelineAt(history wal.History, at pg.LSN) pg.TimelineID {
-	for _, parent := range history.Parents {
-		if at <= parent.Switch {
-			return parent.Timeline
-		}
-	}
-	return history.Timeline
+// timelineOfState returns the timeline of main's last record that ends at or before an LSN.
+func timelineOfState(root *backup.Root, at pg.LSN) pg.TimelineID {
+	return root.History.TimelineOfState(at, root.SystemOf(root.Main).SegmentSize)
 }

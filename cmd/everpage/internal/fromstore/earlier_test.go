@@ -58,3 +58,21 @@ func TestChoiceOfAnEarlierRoot(t *testing.T) {
 		}
 	}
 }
+
+func TestRootFromBeforeAForkHasThePageHeaderAfterIt(t *testing.T) {
+	const fork pg.LSN = 0x2000000
+	earlier := &backup.Root{
+		Main: 1, WALSegmentSize: wal.DefaultSegmentSize, Lines: []backup.BranchRecord{{Branch: 1}},
+		History: wal.History{Timeline: 1},
+	}
+	newest := &backup.Root{
+		Main: 2, WALSegmentSize: wal.DefaultSegmentSize,
+		History: wal.History{Timeline: 2, Parents: []wal.HistoryEntry{{Timeline: 1, Switch: fork}}},
+	}
+	for at, want := range map[pg.LSN]bool{fork: true, fork + wal.LongPageHeaderSize: true, fork + 64: false} {
+		choice := rootChoice{target: pageapi.Target{LSN: at}, newest: newest}
+		if got := choice.hasLSN(earlier); got != want {
+			t.Errorf("the earlier root has %s: %t", at, got)
+		}
+	}
+}

@@ -199,13 +199,10 @@ func backupOf(s *fsm.State, at command.Position, archived func(b *fsm.Branch, fr
 
 // readableTo returns the last readable LSN of a lineage whose last record ends at end.
 func readableTo(end pg.LSN, size wal.SegmentSize) pg.LSN {
-	switch {
-	case end == 0 || end%pg.BlockSize != 0:
-		return end
-	case size.Offset(end) == 0:
-		return end + wal.LongPageHeaderSize
+	if end == 0 {
+		return 0
 	}
-	return end + wal.ShortPageHeaderSize
+	return size.SkipHeader(end)
 }
 
 // replayableFrom returns the end of the complete records in a lineage's contiguous WAL in the object store. It lists the

@@ -11,6 +11,7 @@ import (
 
 	"everpage/chunk"
 	"everpage/chunk/ingest"
+	"everpage/cluster/command"
 	"everpage/cluster/fsm"
 	"everpage/pageapi"
 	"everpage/wal/pg"
@@ -36,6 +37,8 @@ func (rs *Resolver) Resolve(ctx context.Context, t pageapi.Target) (*pageapi.Res
 		switch {
 		case s.Keeper(cmp.Or(t.Branch, s.Main), p.LSN) == p.Branch:
 			return rs.Resolve(ctx, pageapi.Target{Branch: t.Branch, LSN: p.LSN})
+		case s.ForksBeforeHeader(cmp.Or(t.Branch, s.Main), command.Position{Branch: p.Branch, LSN: p.LSN}):
+			return rs.Resolve(ctx, pageapi.Target{Branch: p.Branch, LSN: p.LSN}) // only there is it pinned
 		case t.Anywhere:
 			r, err := rs.Resolve(ctx, pageapi.Target{Branch: p.Branch, LSN: p.LSN})
 			if err == nil {

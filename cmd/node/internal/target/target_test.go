@@ -10,6 +10,7 @@ import (
 	"everpage/cluster/fsm"
 	"everpage/pageapi"
 	"everpage/redo"
+	"everpage/wal"
 	"everpage/wal/pg"
 )
 
@@ -65,5 +66,44 @@ func TestResolve(t *testing.T) {
 		if pageapi.CodeOf(err) != c.code || err == nil && (r.Branch != 1 || r.LSN != c.want || (r.Note != "") != c.note) {
 			t.Errorf("%s: got %+v, %v; want LSN %s, code %v, a note: %t", name, r, err, c.want, c.code, c.note)
 		}
+	}
+}
+
+func TestPointAfterAPageHeaderPrecedesAForkAtThatPage(t *testing.T) {
+	const fork pg.LSN = 0x2000000
+	const afterHeader = fork + wal.LongPageHeaderSize
+	store, err := chunk.Open(chunk.Options{Dir: "store", FS: vfs.NewMem(), Redoer: redo.Redoer{Major: 15}, ReserveBytes: -1})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer store.Close()
+	w, err := store.Writer(1)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer w.Close()
+	progress := chunk.Progress{Start: 0x1000, Consistent: 0x2000, Readable: fork + 0x100, Resume: fork + 0x100}
+	if err := w.Commit(progress); err != nil {
+		t.Fatal(err)
+	}
+	state := &fsm.State{
+		Main:     2,
+		Follow:   fsm.Follow{WALSegmentSize: wal.DefaultSegmentSize},
+		Branches: []fsm.Branch{{Number: 1}, {Number: 2, Parent: 1, Fork: fork}},
+		Points:   fsm.Points{{Name: "abandoned", Branch: 1, LSN: afterHeader + 24}, {Name: "shared", Branch: 1, LSN: afterHeader}},
+	}
+	rs := Resolver{
+		Store:  store,
+		State:  func() *fsm.State { return state },
+		Locate: func(context.Context, pageapi.Target) (uint32, chunk.Progress, error) { return 1, progress, nil },
+		Coded:  func(err error) error { return err },
+	}
+	r, err := rs.Resolve(t.Context(), pageapi.Target{Name: "shared"})
+	if err != nil || r.LSN != afterHeader || r.Note != "" {
+		t.Errorf("the point after the header: %+v, %v", r, err)
+	}
+	r, err = rs.Resolve(t.Context(), pageapi.Target{Name: "abandoned"})
+	if pageapi.CodeOf(err) != pageapi.NotFound {
+		t.Errorf("the point after a further record: %+v, %v", r, err)
 	}
 }

@@ -198,11 +198,7 @@ func (g *Guard) readRecord() string {
 	var parts []string
 	size := pg.LSN(g.segmentSize)
 	for at, rest := g.newest.Start, pg.LSN(throughTime); rest > 0 && at < g.newest.End; {
-		if at%size == 0 {
-			at += wal.LongPageHeaderSize
-		} else if at%pg.BlockSize == 0 {
-			at += wal.ShortPageHeaderSize
-		}
+		at = g.segmentSize.SkipHeader(at)
 		n := min(rest, pg.BlockSize-at%pg.BlockSize)
 		name := wal.Segment{Timeline: g.timeline, Number: g.segmentSize.Number(at)}.Name(g.segmentSize)
 		parts = append(parts, fmt.Sprintf("pg_read_binary_file('pg_wal/%s', %d, %d, true)", name, uint64(at%size), uint64(n)))
