@@ -91,7 +91,8 @@ install_all() {
 	# The manual keeps the checkout's layout, so that its links to these files work.
 	(
 		cd "$checkout"
-		find LICENSE README.md ARCHITECTURE.md docs deploy/{apparmor,compose,systemd,examples,kubernetes,grafana,prometheus/alerts.yml,console/*.png} \
+		find LICENSE README.md ARCHITECTURE.md CHANGELOG.md docs \
+			deploy/{apparmor,compose,systemd,examples,kubernetes,grafana,prometheus/alerts.yml,console/*.png} \
 			pageapi/{example_test.go,python/getpage.py,pagepb/everpage/v1/*.proto} -type f ! -name '.*'
 	) >"$work/docs"
 	while IFS= read -r file; do put "$checkout/$file" "$doc/$file"; done <"$work/docs"

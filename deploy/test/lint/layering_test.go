@@ -344,7 +344,7 @@ func TestAmbientStateBelongsToCommands(t *testing.T) {
 
 func TestTopLevelHoldsOnlyItsFolders(t *testing.T) {
 	want := map[string]bool{"cluster": true, "chunk": true, "wal": true, "redo": true, "pageapi": true, "backup": true, "cmd": true, "deploy": true,
-		"docs": true, "README.md": true, "ARCHITECTURE.md": true, "LICENSE": true, "Makefile": true, "go.mod": true, "go.sum": true,
+		"docs": true, "README.md": true, "ARCHITECTURE.md": true, "CHANGELOG.md": true, "LICENSE": true, "Makefile": true, "go.mod": true, "go.sum": true,
 		"bin": true, "dist": true, "out": true} // made by make, ignored by git
 	entries, err := os.ReadDir(root)
 	if err != nil {
