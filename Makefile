@@ -2,7 +2,7 @@
 SHELL := /bin/bash
 GO ?= go
 BIN := bin/everpage
-# The newest release in the table of docs/upgrading.md. Programs that were written for it must keep working.
+# The newest release in the table of docs/upgrading.md. Lint compares the protos with it, and CI opens its data.
 RELEASE := 0.8
 
 # Building, the demo, lint and the tests use the same flags, so they share Go's build cache. The flags leave out the
@@ -93,7 +93,7 @@ test-slow: requirements servers ## the tests that make test leaves out, whose na
 	@$(call run_tests,$$(grep -rl --include='*_test.go' '^func Test.*_Slow\b' . | xargs dirname | sort -u) -run '_Slow$$')
 
 .PHONY: lint
-lint: ## formatting, vet, static analysis, generated code, alert rules, layering, readability, compatibility with the release
+lint: ## formatting, vet, static analysis, generated code, alert rules, layering, readability, the protos' field numbers
 	@unformatted=$$(gofmt -l $$(git ls-files '*.go')); [ -z "$$unformatted" ] || { echo "gofmt would change:"; echo "$$unformatted"; exit 1; }
 	$(GO) vet -tags $(LONG) ./...
 	$(GO) tool staticcheck -tags $(LONG) ./...
@@ -103,7 +103,7 @@ lint: ## formatting, vet, static analysis, generated code, alert rules, layering
 	$(GO) test ./deploy/test/lint
 	$(GO) test -tags long -count=1 ./deploy/test/package
 	release=$$(deploy/test/package/before.sh --source 0.4) && $(GO) run ./deploy/test/readability "$$release" .
-	release=$$(deploy/test/package/before.sh --source $(RELEASE)) && $(GO) run ./deploy/test/compat "$$release" .
+	release=$$(deploy/test/package/before.sh --source $(RELEASE)) && $(GO) run ./deploy/test/protocheck "$$release" .
 
 .PHONY: docs
 docs: ## regenerate docs/reference/commands.md from the help texts

@@ -7,8 +7,7 @@ import (
 	"everpage/wal/pg"
 )
 
-// This file forwards the names that moved to package pgcatalog; new code belongs there. Released types are defined
-// here rather than aliased, because apidiff reports a type whose package changes as incompatible.
+// This file forwards the names that moved to package pgcatalog; new code belongs there.
 
 // Errors of package pgcatalog.
 var (
