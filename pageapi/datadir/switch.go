@@ -23,8 +23,8 @@ const (
 	walMainDataShort = 255 // XLR_BLOCK_ID_DATA_SHORT
 )
 
-// switchTo makes the WAL in which c's timeline leaves its parent at w.End, up to a shutdown checkpoint (XLogInitNewTimeline, CreateCheckPoint). It begins with the
-// segment that starts at from. c gets the checkpoint's place.
+// switchTo makes the WAL in which c's timeline leaves its parent at w.End, up to a shutdown checkpoint (XLogInitNewTimeline,
+// CreateCheckPoint). It begins with the segment that starts at from. c gets the checkpoint's place.
 func switchTo(c *pg.ControlFile, w wal.Tail) (from pg.LSN, data []byte) {
 	const room = 512 // for a page header and the checkpoint, so that data is copied once
 	from, data = w.End-pg.LSN(len(w.Data)), append(make([]byte, 0, len(w.Data)+room), w.Data...)
