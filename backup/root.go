@@ -32,9 +32,18 @@ const (
 	// TakeOversRoot is the format of a root that records take-overs, whose fence an older release would lift, or mounts
 	// that keep their limit or report a mismatch.
 	TakeOversRoot = 6
+	// SenderRoot is the format of a root with a Sender, which an older release would take for a detached source.
+	SenderRoot = 7
 
-	rootFormat = TakeOversRoot
+	rootFormat = SenderRoot
 )
+
+// Sender is what a recovery must know of "everpage primary", whose mount sends the WAL.
+type Sender struct {
+	Directory string   `json:",omitempty"` // that is followed; empty while an attached server is
+	Cluster   string   // ID of the cluster that has confirmed its last commits
+	Machines  []string // that run it, or could take over
+}
 
 // Root is the starting point for recovering a source: everything that a new cluster needs to continue from the store
 // alone. Each root is a separate object, and the newest is authoritative.
@@ -80,6 +89,8 @@ type Root struct {
 
 	// TakeOvers says which servers are fenced. It is opaque to this package.
 	TakeOvers json.RawMessage `json:",omitempty"`
+
+	Sender *Sender `json:",omitempty"`
 
 	// ClockSetback is the end of main's first commit after the primary's clock was last set back, or 0.
 	ClockSetback pg.LSN `json:",omitempty"`

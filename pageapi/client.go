@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"math"
+	"net"
 	"slices"
 	"strings"
 	"sync"
@@ -188,8 +189,13 @@ func (c *Client) Backup(ctx context.Context) (pb.BackupServiceClient, string, er
 // CallError converts the error of an admin service call to an [Error].
 func CallError(address string, err error) error { return fromGRPC(address, err) }
 
-// seedNodes are the nodes that the client was told, then all others that it knows.
-func (c *Client) seedNodes() ([]*node, error) {
+// Dial opens a connection to a node with the client's credentials, for another protocol than gRPC.
+func (c *Client) Dial(ctx context.Context, address string) (net.Conn, error) {
+	return c.dialer.Dial(ctx, address)
+}
+
+// Addresses returns those of the nodes that the client was told, then of all others that it knows.
+func (c *Client) Addresses() []string {
 	addresses := slices.Clone(*c.seeds.Load())
 	if m := c.shardMap.Load(); m != nil {
 		for _, n := range m.Nodes {
@@ -198,6 +204,12 @@ func (c *Client) seedNodes() ([]*node, error) {
 			}
 		}
 	}
+	return addresses
+}
+
+// seedNodes are the nodes at Addresses, the best first.
+func (c *Client) seedNodes() ([]*node, error) {
+	addresses := c.Addresses()
 	nodes := make([]*node, 0, len(addresses))
 	for _, a := range addresses {
 		n, err := c.node(a)

@@ -24,6 +24,7 @@ import (
 	"everpage/pageapi/frames"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/pageapi/quota"
+	"everpage/pageapi/walproto"
 	"everpage/wal/pg"
 )
 
@@ -128,16 +129,24 @@ func (h handshake) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthInfo
 	if err != nil {
 		return nil, nil, err
 	}
-	framed := false
+	var first byte
 	if h.l.pages != nil {
-		var first byte
-		if conn, first, err = link.Peek(conn); err == nil && first == frames.Greeting[0] {
-			link.ForShortRequests(conn)
-			framed, err = true, frames.Accept(conn)
-		}
+		conn, first, err = link.Peek(conn)
 		if err != nil {
 			return nil, nil, err
 		}
+	}
+	framed := first == frames.Greeting[0]
+	if framed {
+		link.ForShortRequests(conn)
+		if err := frames.Accept(conn); err != nil {
+			return nil, nil, err
+		}
+	}
+	if first == walproto.Greeting[0] && h.l.pages.acceptWAL != nil {
+		defer conn.Close()
+		h.l.pages.acceptWAL(h.l.ctx, conn, who)
+		return nil, nil, credentials.ErrConnDispatched
 	}
 	conn, info, err := h.TransportCredentials.ServerHandshake(conn)
 	if err != nil {

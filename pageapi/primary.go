@@ -22,8 +22,8 @@ const (
 const (
 	// DisposableMount begins the ID of a mount that loses its lease once it is replaced.
 	DisposableMount = "primary-"
-	// NodeRole is the role with which the nodes follow a database that "everpage primary" has created.
-	NodeRole = "everpage"
+	// SeedRole is the role with which the nodes take the base backup of a new database. It is dropped afterwards.
+	SeedRole = "everpage_seed"
 )
 
 // The times that one node may take before another is asked as well.

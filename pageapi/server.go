@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"io"
+	"net"
 	"slices"
 	"time"
 
@@ -30,6 +31,8 @@ type Server struct {
 	route   func(pki.Identity, string) (*Server, error) // nil: there is one source
 	source  string                                      // of pages, as cluster names it
 	pool    pagePool
+
+	acceptWAL func(context.Context, net.Conn, pki.Identity) // nil: it accepts none
 }
 
 // NewServer returns a server for p.
@@ -41,6 +44,12 @@ func NewServer(p Pages) *Server {
 // WithLeases makes the server grant leases through l.
 func (s *Server) WithLeases(l Leases) *Server {
 	s.leases = l
+	return s
+}
+
+// WithWAL makes the server pass each connection of package walproto to accept, which must extend its deadline.
+func (s *Server) WithWAL(accept func(context.Context, net.Conn, pki.Identity)) *Server {
+	s.acceptWAL = accept
 	return s
 }
 

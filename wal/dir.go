@@ -40,7 +40,7 @@ func ListDir(path string, size SegmentSize) (segments []Segment, histories []pg.
 			histories = append(histories, tli)
 			continue
 		}
-		if !isSegmentName(strings.TrimSuffix(name, ".partial")) {
+		if !IsSegmentName(strings.TrimSuffix(name, ".partial")) {
 			continue
 		}
 		g, err := ParseSegmentName(name, size)
@@ -79,7 +79,7 @@ func DetectSegmentSize(path string) (SegmentSize, error) {
 	}
 	err = fmt.Errorf("directory %s contains no WAL segments", path)
 	for _, e := range entries {
-		if !isSegmentName(strings.TrimSuffix(e.Name(), ".partial")) {
+		if !IsSegmentName(strings.TrimSuffix(e.Name(), ".partial")) {
 			continue
 		}
 		h, herr := ReadSegmentHeader(filepath.Join(path, e.Name()))

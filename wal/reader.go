@@ -37,6 +37,8 @@ type ReaderOptions struct {
 	// Growing indicates that the Source is still being written and holds only WAL. ErrMore marks its current end, and
 	// any invalid data is an error.
 	Growing bool
+	// SwitchNeedsNoPadding makes an XLOG_SWITCH complete before the Source has the rest of its segment.
+	SwitchNeedsNoPadding bool
 
 	BufferSize int // maximum size of a read from the Source; default 256 KiB
 }
@@ -442,7 +444,7 @@ func checkOverwrite(rec *Record, aborted pg.LSN) error {
 
 // awaitSwitch makes sure that the Source has the segment to its end, where a switch record ends.
 func (r *Reader) awaitSwitch(end, segmentEnd pg.LSN) error {
-	if end == segmentEnd {
+	if end == segmentEnd || r.opts.SwitchNeedsNoPadding {
 		return nil
 	}
 	var last [1]byte

@@ -59,7 +59,7 @@ func ParseSegmentName(name string, size SegmentSize) (Segment, error) {
 		return Segment{}, fmt.Errorf("WAL segment size %d is not a power of 2 from 1 MB to 1 GB", size)
 	}
 	base, partial := strings.CutSuffix(name, ".partial")
-	if !isSegmentName(base) {
+	if !IsSegmentName(base) {
 		return Segment{}, fmt.Errorf("%q is not the name of a WAL segment: expected 24 hexadecimal digits", name)
 	}
 	low := uint64(hex8(base[16:24]))
@@ -73,8 +73,9 @@ func ParseSegmentName(name string, size SegmentSize) (Segment, error) {
 	return g, nil
 }
 
-// isSegmentName is IsXLogFileName: 24 upper-case hexadecimal digits.
-func isSegmentName(s string) bool { return len(s) == 24 && isHex(s) }
+// IsSegmentName is IsXLogFileName: 24 upper-case hexadecimal digits.
+// IsSegmentName reports whether a file name has the form of a segment's.
+func IsSegmentName(s string) bool { return len(s) == 24 && isHex(s) }
 
 func isHex(s string) bool {
 	for i := 0; i < len(s); i++ {

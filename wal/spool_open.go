@@ -161,7 +161,7 @@ func (s *Spool) run() (numbers, stale []uint64, err error) {
 		return nil, nil, fmt.Errorf("listing segments: %w", err)
 	}
 	for _, name := range names {
-		if !isSegmentName(name) {
+		if !IsSegmentName(name) {
 			continue
 		}
 		g, err := ParseSegmentName(name, s.opts.SegmentSize)

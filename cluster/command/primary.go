@@ -1,6 +1,7 @@
 package command
 
 import (
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -11,18 +12,26 @@ import (
 // This file has the state and the commands of "everpage primary". They require fsm.PrimaryFormat. A copy is one process of
 // that command, and a directory is known by the ID of the take-over that has created it.
 
-// Primary is what a source knows of the copies. No root records it, so a recovery from the object store forgets it.
+// Primary is what a source knows of the copies. A root records only the names of their machines.
 type Primary struct {
-	Lock     Lock   `json:",omitzero"`
-	Released string `json:",omitempty"` // the last Lock.Tenure that was given up; a delayed renewal must not revive it
+	Lock Lock `json:",omitzero"`
+	// Barred are the last tenures that were given up; a delayed request must not revive one. Before fsm.SenderFormat, that is
+	// only the last one that had the lock, in Released.
+	Barred   []string `json:",omitempty"`
+	Released string   `json:",omitempty"`
 	// Shutdown is the checkpoint with which the last holder has stopped the primary, or 0. No server has started since.
 	Shutdown pg.LSN  `json:",omitempty"`
 	Spares   []Spare `json:",omitempty"`
 
-	// Quorum is the one that the holder must set. It is empty if it is unknown.
-	Quorum Quorum `json:",omitempty"`
+	// Quorum is the one for which flushes must wait; see fsm.QuorumStateOf. QuorumEpoch is the index at which it was set.
+	Quorum      Quorum `json:",omitempty"`
+	QuorumEpoch uint64 `json:",omitempty"`
 	// Former are the quorums that may have commits which Quorum lacks.
 	Former []Quorum `json:",omitempty"`
+
+	// Retained are replaced directories that a recovery may need, because the object store lacks their WAL or their successor.
+	Retained []string  `json:",omitempty"`
+	Recovery *Recovery `json:",omitempty"` // never modified
 
 	Seeds    []uint64 `json:",omitempty"` // the system identifiers of the attempts to create the database
 	HandOver HandOver `json:",omitzero"`
@@ -73,8 +82,13 @@ type Member struct{ ID, Name string }
 // Majority returns the number of members that a commit waits for.
 func (q Quorum) Majority() int { return len(q)/2 + 1 }
 
-// Setting returns the value of synchronous_standby_names, or "" for an unknown quorum.
-func (q Quorum) Setting() string {
+// Has reports whether a node is a member.
+func (q Quorum) Has(id string) bool {
+	return slices.ContainsFunc(q, func(m Member) bool { return m.ID == id })
+}
+
+// String describes a quorum in the notation of synchronous_standby_names. It is empty for an unknown one.
+func (q Quorum) String() string {
 	if len(q) == 0 {
 		return ""
 	}
@@ -150,8 +164,12 @@ type ChangeQuorum struct {
 type SettleQuorum struct {
 	Timeline pg.TimelineID
 	Quorum   Quorum
-	Former   int // their number when that was checked
+	Former   int    // their number when that was checked
+	Epoch    uint64 `json:",omitempty"` // Primary.QuorumEpoch, as the sender has reported it
 }
+
+// ReleaseDirectories empties Primary.Retained, once the object store can recover the directory that sends the WAL.
+type ReleaseDirectories struct{ Sender string }
 
 // SetHandOver allows the copies to succeed the followed server, or withdraws that.
 type SetHandOver struct {
@@ -164,10 +182,11 @@ type SetOrder struct {
 	Epoch uint64 // TakeOvers.Epoch when it was given, so that a repeated proposal does not repeat the take-over
 }
 
-func (*HoldLock) kind() Kind     { return kindHoldLock }
-func (*ReleaseLock) kind() Kind  { return kindReleaseLock }
-func (*PutSpare) kind() Kind     { return kindPutSpare }
-func (*ChangeQuorum) kind() Kind { return kindChangeQuorum }
-func (*SettleQuorum) kind() Kind { return kindSettleQuorum }
-func (*SetHandOver) kind() Kind  { return kindSetHandOver }
-func (*SetOrder) kind() Kind     { return kindSetOrder }
+func (*ReleaseDirectories) kind() Kind { return kindReleaseDirectories }
+func (*HoldLock) kind() Kind           { return kindHoldLock }
+func (*ReleaseLock) kind() Kind        { return kindReleaseLock }
+func (*PutSpare) kind() Kind           { return kindPutSpare }
+func (*ChangeQuorum) kind() Kind       { return kindChangeQuorum }
+func (*SettleQuorum) kind() Kind       { return kindSettleQuorum }
+func (*SetHandOver) kind() Kind        { return kindSetHandOver }
+func (*SetOrder) kind() Kind           { return kindSetOrder }

@@ -41,6 +41,9 @@ type TakeOver struct {
 	BeganUS int64  // µs since 1970, for display
 
 	Unattended uint64 `json:",omitempty"` // as in TakeOvers
+	// SendsWAL says that the successor's mount sends its WAL, so that no node logs in to it. It raises the cluster to
+	// fsm.SenderFormat. All unattended take-overs have it, except those of release 0.8.
+	SendsWAL bool `json:",omitempty"`
 }
 
 // BeginTakeOver fences the primary, and revokes a take-over that is pending. It raises the cluster to

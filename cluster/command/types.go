@@ -98,6 +98,11 @@ const (
 	kindSettleQuorum
 	kindSetHandOver
 	kindSetOrder
+	kindReleaseDirectories
+	kindRecoverPrimary
+	kindReportMachine
+	kindConfirmRecovery
+	kindAdvanceRecovery
 )
 
 // known are all commands, once each.
@@ -115,6 +120,7 @@ var known = []Command{
 	&StartRefresh{}, &FinishRefresh{}, &FailRefresh{}, &SetStoreMark{}, &RecordCopy{}, &AcceptBranchLoss{},
 	&BeginTakeOver{}, &RevokeTakeOver{}, &RecoverTakeOvers{},
 	&HoldLock{}, &ReleaseLock{}, &PutSpare{}, &ChangeQuorum{}, &SettleQuorum{}, &SetHandOver{}, &SetOrder{},
+	&ReleaseDirectories{}, &RecoverPrimary{}, &ReportMachine{}, &ConfirmRecovery{}, &AdvanceRecovery{},
 }
 
 // types are the known commands by kind.
@@ -198,6 +204,10 @@ type Attach struct {
 	Deferred bool `json:",omitempty"`
 	// Any Kind but a primary raises the cluster to fsm.KindFormat.
 	Kind pg.ServerKind `json:",omitempty"`
+	// Replaces must be fsm.Follow.Sender, whose WAL the nodes refuse from then on.
+	Replaces string `json:",omitempty"`
+	// Tenure is set for a seed, which is attached only while its creator has the primary lock.
+	Tenure string `json:",omitempty"`
 }
 
 // System identifies the PostgreSQL system of a history and the location of its WAL.
@@ -333,7 +343,10 @@ type File struct {
 const DroppedHours = 24
 
 // Detach stops following the primary, and schedules the nodes' slots there to be dropped.
-type Detach struct{ Slots []string }
+type Detach struct {
+	Slots  []string
+	Tenure string `json:",omitempty"` // as in Attach
+}
 
 // TakeImport reassigns the import after the importer has failed or lost its data. The partial import is discarded.
 type TakeImport struct {

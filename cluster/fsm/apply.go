@@ -118,6 +118,16 @@ func (s *State) apply(c command.Command) (any, error) {
 		return nil, setHandOver(s, c)
 	case *command.SetOrder:
 		return nil, setOrder(s, c)
+	case *command.ReleaseDirectories:
+		return nil, releaseDirectories(s, c)
+	case *command.RecoverPrimary:
+		return nil, recoverPrimary(s, c)
+	case *command.ReportMachine:
+		return nil, reportMachine(s, c)
+	case *command.ConfirmRecovery:
+		return nil, confirmRecovery(s)
+	case *command.AdvanceRecovery:
+		return nil, advanceRecovery(s, c)
 	case *command.DropBranches:
 		return nil, s.dropBranches()
 	case *command.SetHole:

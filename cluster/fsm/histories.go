@@ -91,6 +91,9 @@ func (s *State) beginHistory(c *command.BeginHistory) error {
 	if err := s.succeed(c.Succession, c.Timeline); err != nil {
 		return err
 	}
+	if err := s.checkReplaces(&c.Attach); err != nil {
+		return err
+	}
 	switch {
 	case c.Conninfo == "" || c.SystemIdentifier == 0 || c.Major == 0 || c.WALSegmentSize == 0:
 		return refuse("a primary requires a connection string, a system identifier, a major version and a segment size")
@@ -168,7 +171,7 @@ func (s *State) dropHistory(c *command.DropHistory) error {
 		for _, x := range s.Line(c.Branch) {
 			marked = append(marked, x.Number)
 		}
-	} else if s.Follow.Conninfo != "" && slices.Contains(marked, s.Main) {
+	} else if s.Follow.HasPrimary() && slices.Contains(marked, s.Main) {
 		return refuse(`lineage %d is the attached branch or one of its ancestors; run "everpage detach" first`, c.Branch)
 	} else if err := refuseNeeded(s, func(b uint32) bool { return slices.Contains(marked, b) }); err != nil {
 		return refuse("cannot drop lineage %d, because %v", c.Branch, err)

@@ -13,7 +13,7 @@ import (
 )
 
 func (s *State) attach(c *command.Attach) error {
-	if err := cmp.Or(s.refuseRemoved(), s.CheckKind(c.Kind, true)); err != nil {
+	if err := cmp.Or(s.refuseRemoved(), s.CheckKind(c.Kind, true), s.checkReplaces(c)); err != nil {
 		return err
 	}
 	f := s.Follow
@@ -53,14 +53,18 @@ func (s *State) useSlots(c *command.Attach) {
 }
 
 func (s *State) detach(c *command.Detach) error {
-	if s.Follow.Conninfo == "" {
+	if !s.Follow.HasPrimary() {
 		return refuse("no primary is attached")
+	}
+	if err := s.checkCreator(c.Tenure); err != nil {
+		return err
 	}
 	for _, slot := range c.Slots {
 		leaveSlot(s, slot)
 	}
 	s.endBeginning()
-	s.Follow.Conninfo, s.Follow.Importer = "", ""
+	s.Follow.Conninfo, s.Follow.Sender, s.Follow.Importer = "", "", ""
+	s.Primary.Recovery = nil
 	s.Follow.Epoch++
 	return nil
 }
@@ -260,7 +264,7 @@ func parses(tli pg.TimelineID, history []byte) error {
 
 // dropBranches keeps timeline and branch numbers: they are never given again.
 func (s *State) dropBranches() error {
-	if s.Follow.Conninfo != "" {
+	if s.Follow.HasPrimary() {
 		return refuse("a primary is still attached")
 	}
 	s.Named, s.Branches, s.Main, s.Manifests, s.Horizons, s.Leases, s.Inventory, s.Restored, s.Files, s.Points = nil, nil, 0, nil, nil, nil, nil, nil, nil, nil

@@ -41,6 +41,8 @@ func (s *State) setServer(c *command.Attach) {
 	f := &s.Follow
 	f.Epoch++
 	f.Conninfo, f.Primary = c.Conninfo, c.Primary
+	f.Sender = ""
+	s.Primary.Recovery = nil
 	f.SystemIdentifier, f.Major, f.WALSegmentSize = c.SystemIdentifier, c.Major, c.WALSegmentSize
 	s.setKind(c.Kind)
 	if f.keepsSlots() {

@@ -93,7 +93,7 @@ func continues(s *State, l Lease, branch uint32) bool {
 		return branch == l.Branch
 	}
 	// Members with an earlier format lack this rule, and all must agree on whether a horizon is applied.
-	if s.Format > SuccessorFormat && s.ForksBeforeHeader(branch, l.Position()) {
+	if s.Format >= SenderFormat && s.ForksBeforeHeader(branch, l.Position()) {
 		return true
 	}
 	return s.Keeper(branch, l.LSN) == s.Keeper(l.Branch, l.LSN)

@@ -74,8 +74,8 @@ func TestMountAfterAPageHeaderHoldsALineageThatForksBeforeIt(t *testing.T) {
 		format   uint32
 		at, held pg.LSN
 	}{
-		"after the header":     {SuccessorFormat + 1, afterHeader, afterHeader},
-		"after a record":       {SuccessorFormat + 1, afterHeader + 24, 0},
+		"after the header":     {SenderFormat, afterHeader, afterHeader},
+		"after a record":       {SenderFormat, afterHeader + 24, 0},
 		"beside older members": {SuccessorFormat, afterHeader, 0},
 	} {
 		l := failedOver(t)

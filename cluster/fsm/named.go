@@ -70,7 +70,8 @@ func NamedView(source *State, name string) *State {
 	if b := source.Named.Name(name); b != nil {
 		v.Main = b.Number
 	}
-	v.Follow.Epoch, v.Follow.Conninfo, v.Follow.Hole = uint64(v.Main), "", ""
+	v.Follow.Epoch = uint64(v.Main)
+	v.Follow.Conninfo, v.Follow.Sender, v.Follow.Hole = "", "", ""
 	return &v
 }
 

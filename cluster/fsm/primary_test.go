@@ -55,7 +55,7 @@ func TestRenewalBarsATakeOverThatSawTheLockExpired(t *testing.T) {
 	late.Expired = l.s.Primary.Lock.Renewed
 	l.must(l.failover("second", late))
 	l.wantStanding(claim("1"), "first", 0, command.LockWithheld)
-	if IsReplacedDirectory(l.s, "first") {
+	if StandingOf(l.s, "first") != DirectoryFollowed {
 		t.Error("a directory counts as replaced before its successor is followed")
 	}
 
@@ -108,7 +108,7 @@ func TestOrderIsCarriedOutOnce(t *testing.T) {
 	fork.Parent, fork.Fork, fork.Timeline = 2, 900, 3
 	l.must(fork)
 	l.refused(order, "concurrently")
-	if p := l.s.Primary; p.Order.ID != "" || p.Last.Order != "o" || !IsReplacedDirectory(l.s, "first") {
+	if p := l.s.Primary; p.Order.ID != "" || p.Last.Order != "o" || StandingOf(l.s, "first") != DirectoryReplaced {
 		t.Errorf("got %+v", p)
 	}
 }

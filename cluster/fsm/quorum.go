@@ -2,7 +2,6 @@ package fsm
 
 import (
 	"slices"
-	"strings"
 
 	"everpage/cluster/command"
 	"everpage/wal/pg"
@@ -10,26 +9,36 @@ import (
 
 // This file has the quorum for which the commits of "everpage primary" wait.
 
-// WantedQuorum returns up to size active hosts, dead or alive. The members of the present quorum come first.
-func WantedQuorum(s *State, size int) (wanted command.Quorum) {
-	var others command.Quorum
-	for _, n := range s.Nodes {
-		m := command.Member{ID: n.ID, Name: n.Name}
-		switch {
-		case n.State != command.Active:
-		case slices.Contains(s.Primary.Quorum, m):
-			wanted = append(wanted, m)
-		default:
-			others = append(others, m)
-		}
+// QuorumState says which nodes have the confirmed commits.
+type QuorumState int
+
+// The states of a quorum.
+const (
+	QuorumSettled  QuorumState = iota // a majority of Primary.Quorum
+	QuorumChanging                    // a majority of that, or of one of Primary.Former
+	QuorumUnknown                     // perhaps none: they were recovered, and the holder has not delivered its WAL yet
+)
+
+// QuorumStateOf returns the state of a source's quorum. An unknown quorum is stored as an empty one.
+func QuorumStateOf(s *State) QuorumState {
+	isUnknown := func(q command.Quorum) bool { return len(q) == 0 }
+	switch {
+	case isUnknown(s.Primary.Quorum), slices.ContainsFunc(s.Primary.Former, isUnknown):
+		return QuorumUnknown
+	case len(s.Primary.Former) > 0:
+		return QuorumChanging
 	}
-	wanted = append(wanted, others[:max(0, min(len(others), size-len(wanted)))]...)
-	slices.SortFunc(wanted, func(a, b command.Member) int { return strings.Compare(a.Name, b.Name) })
-	return wanted
+	return QuorumSettled
+}
+
+// IsInQuorum reports whether a node may have confirmed commits that no majority of the present quorum has.
+func IsInQuorum(s *State, id string) bool {
+	isMember := func(q command.Quorum) bool { return q.Has(id) }
+	return s.Follow.Sender != "" && (isMember(s.Primary.Quorum) || slices.ContainsFunc(s.Primary.Former, isMember))
 }
 
 func checkQuorumOf(s *State, timeline pg.TimelineID) error {
-	if !IsManaged(s) || timeline != s.TakeOvers.Timeline || s.TakeOvers.Pending.ID != "" {
+	if !IsManaged(s) || timeline != s.TakeOvers.Timeline || s.TakeOvers.Pending.ID != "" || s.Primary.Recovery != nil {
 		return refuse("the primary has changed concurrently")
 	}
 	return s.CheckPrimaryFormat()
@@ -45,6 +54,9 @@ func changeQuorum(s *State, c *command.ChangeQuorum) error {
 	if !slices.Equal(c.Quorum, s.Primary.Quorum) {
 		s.Primary.Former = append(slices.Clone(s.Primary.Former), s.Primary.Quorum)
 		s.Primary.Quorum = c.Quorum
+		if s.Follow.Sender != "" {
+			s.Primary.QuorumEpoch = s.Index
+		}
 	}
 	s.Format = max(s.Format, PrimaryFormat)
 	return nil
@@ -54,7 +66,7 @@ func settleQuorum(s *State, c *command.SettleQuorum) error {
 	if err := checkQuorumOf(s, c.Timeline); err != nil {
 		return err
 	}
-	if !slices.Equal(c.Quorum, s.Primary.Quorum) || c.Former != len(s.Primary.Former) {
+	if !slices.Equal(c.Quorum, s.Primary.Quorum) || c.Former != len(s.Primary.Former) || c.Epoch != s.Primary.QuorumEpoch {
 		return refuse("the quorum has changed concurrently")
 	}
 	s.Primary.Former = nil

@@ -94,7 +94,7 @@ func (s *State) Phase() Phase {
 		return Purging
 	case s.Source.Removed > 0:
 		return Removed
-	case s.Follow.Conninfo == "":
+	case !s.Follow.HasPrimary():
 		return Detached
 	case main == nil || !main.Imported:
 		return Importing
@@ -152,7 +152,7 @@ func (s *State) Views() (views []*State) {
 
 // InUse reports whether users see the view's source. They do not see a default source without a primary or a history.
 func (s *State) InUse() bool {
-	return s.Source.ID != "" || s.Follow.Conninfo != "" || len(s.Branches) > 0
+	return s.Source.ID != "" || s.Follow.HasPrimary() || len(s.Branches) > 0
 }
 
 // FindSource finds the source with a name. The default source always exists.

@@ -99,7 +99,7 @@ func (s *State) removeSource(c *command.RemoveSource) error {
 		s.Source.Removed = 0
 	case !s.AllKnow(SourcesFormat):
 		return refuse("cannot remove a source until all nodes run a release that supports it")
-	case s.Follow.Conninfo != "":
+	case s.Follow.HasPrimary():
 		return refuse("a primary is still attached to source %q", s.SourceName())
 	case len(s.Named) > 0:
 		return RefuseRemoval(s)

@@ -32,7 +32,8 @@ import (
 //   - 11: the mark of the object store
 //   - 12: take-overs
 //   - 13: the address of a take-over's successor, and the primary lock
-const Format = SuccessorFormat
+//   - 14: primaries whose mount sends the WAL
+const Format = SenderFormat
 
 // BackupFormat is the cluster format of release 0.6.
 const BackupFormat = 11
@@ -155,10 +156,11 @@ const (
 	full    = placement.Full
 )
 
-// Follow is the followed primary. Conninfo is empty while none is followed.
+// Follow is the followed primary. The nodes either log in to it by Conninfo, or get its WAL from Sender, or follow none.
 type Follow struct {
 	Epoch            uint64 // increases with every change
 	Conninfo         string // may hold a password
+	Sender           string `json:",omitempty"` // the directory of "everpage primary" whose mount sends the WAL
 	Primary          string // server and role, for display
 	SystemIdentifier uint64
 	Major            pg.Major
@@ -177,6 +179,9 @@ type Follow struct {
 	// Successor is the host and port that the pending take-over has advertised, if any.
 	Successor string `json:",omitempty"`
 }
+
+// HasPrimary reports whether the source gets new WAL in either way.
+func (f Follow) HasPrimary() bool { return f.Conninfo != "" || f.Sender != "" }
 
 // Branch is a lineage: one numbered line of history.
 type Branch struct {

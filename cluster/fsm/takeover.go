@@ -21,6 +21,8 @@ func (s *State) CheckSuccessorAddress() error {
 	switch {
 	case !s.AllKnow(SuccessorFormat):
 		return refuse(`--advertise requires release 0.8 or later on all nodes; omit it, and run "everpage attach" afterwards`)
+	case s.Follow.Sender != "":
+		return refuse(`--advertise requires a role for the nodes, which the database of "everpage primary" lacks; omit it, and run "everpage attach" afterwards`)
 	case s.Follow.Conninfo == "" || s.Follow.Kind != pg.KindPrimary:
 		return refuse(`--advertise requires an attached primary, whose role the nodes keep; omit it, and run "everpage attach" afterwards`)
 	}
@@ -64,7 +66,7 @@ func beginTakeOver(s *State, c *command.BeginTakeOver) error {
 			return err
 		}
 	}
-	if c.Address != "" {
+	if c.Address != "" && !c.SendsWAL {
 		if err := s.CheckSuccessorAddress(); err != nil {
 			return err
 		}
@@ -76,7 +78,9 @@ func beginTakeOver(s *State, c *command.BeginTakeOver) error {
 	s.endBeginning() // the end of a base backup would move main
 	s.Follow.Importer = ""
 	s.setPending(c.TakeOver)
-	s.Follow.Successor = c.Address
+	if !c.SendsWAL {
+		s.Follow.Successor = c.Address
+	}
 	if isUnattended {
 		s.beginFailover(c)
 	}
@@ -107,7 +111,7 @@ func revokeTakeOver(s *State, c *command.RevokeTakeOver) error {
 // revoke bars a successor, and ends the lease that keeps its fork. A mount has a lease of its own.
 func (s *State) revoke(id string) {
 	s.TakeOvers.Revoked = append(slices.Clone(s.TakeOvers.Revoked), id)
-	if s.Primary.Lock.Directory == id {
+	if s.Primary.Lock.Directory == id && s.Format < SenderFormat { // since then, the holder keeps it until its server has exited
 		s.Primary.Lock = command.Lock{}
 	}
 	for _, r := range s.Restored {
@@ -140,9 +144,10 @@ func (s *State) succeed(c command.Succession, timeline pg.TimelineID) error {
 	case c.Epoch != s.TakeOvers.Epoch:
 		return refuse("a take-over has begun or ended concurrently")
 	case pending != "":
+		completed := s.TakeOvers.Pending
 		s.TakeOvers = s.TakeOvers.Completed(timeline)
 		s.Follow.Successor = ""
-		s.completeFailover()
+		s.completeFailover(completed)
 	}
 	return nil
 }

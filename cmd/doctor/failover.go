@@ -2,8 +2,8 @@ package doctor
 
 import (
 	"fmt"
-	"net"
 	"slices"
+	"strings"
 
 	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal/stream"
@@ -62,7 +62,20 @@ func failover(r *Report) (list []Fault) {
 	list = append(list, tlsFaults(r)...)
 	const startCopy = `start "everpage primary", or read its log if it is running`
 	hasSpare := slices.ContainsFunc(view.Spares, func(spare *pb.PrimaryCopy) bool { return spare.Problem == "" })
+	if level := r.Status.Primary.OverriddenWalLevel; level != "" {
+		list = append(list, Fault{
+			Fault: "the server runs with wal_level = " + level + ", although its configuration says minimal",
+			Cause: "with minimal, the nodes would not get the contents of new tables",
+			Cure:  fmt.Sprintf(`run "ALTER SYSTEM SET wal_level = %s"; this warning ends when the server starts the next time`, level), warning: true,
+		})
+	}
 	switch {
+	case len(view.Awaited) > 0:
+		return append(list, Fault{
+			Fault: "no primary is running, because the recovered nodes wait for " + strings.Join(view.Awaited, ", "),
+			Cause: "the object store may have missed a failover, and only that machine would have the later commits",
+			Cure:  `start "everpage primary" there with a new token; if the machine is lost, run: everpage history resume`,
+		})
 	case view.Holder == nil && view.Refusal != "":
 		return append(list, Fault{
 			Fault: "no primary is running, and no spare may take over", Cause: view.Refusal,
@@ -70,11 +83,6 @@ func failover(r *Report) (list []Fault) {
 		})
 	case view.Holder == nil:
 		return append(list, Fault{Fault: "no primary is running", Cause: "no copy has the primary lock", Cure: startCopy, warning: hasSpare})
-	case view.NeedsAttach:
-		return append(list, Fault{
-			Fault: "commits wait, because the recovered nodes do not stream", Cause: "the object store does not have the password of their role",
-			Cure: attachRecovered(view.Holder.Address),
-		})
 	case view.Refusal != "":
 		return append(list, Fault{
 			Fault: "no spare could take over if the primary failed now", Cause: view.Refusal, Cure: "correct that, and keep the primary running until then",
@@ -86,11 +94,4 @@ func failover(r *Report) (list []Fault) {
 		})
 	}
 	return list
-}
-
-// attachRecovered is the cure if the holder does not know the password either.
-func attachRecovered(address string) string {
-	host, port, _ := net.SplitHostPort(address) // the nodes have checked it
-	return fmt.Sprintf(`if that lasts, run "SET synchronous_commit = local; ALTER ROLE everpage PASSWORD '...'" on the primary, and then: `+
-		`everpage attach "host=%s port=%s user=everpage" --password-file FILE`, host, port)
 }

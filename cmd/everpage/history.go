@@ -34,7 +34,8 @@ and can be read and restored with --branch.`,
 		Example: `  everpage history list
   everpage history drop 1`,
 	}
-	c.AddCommand(newHistoryList(g), newHistoryDrop(g), newHistoryUndrop(g), newHistoryGiveBack(g), newHistoryHandOver(g), newHistoryFailOver(g))
+	c.AddCommand(newHistoryList(g), newHistoryDrop(g), newHistoryUndrop(g), newHistoryGiveBack(g), newHistoryHandOver(g), newHistoryFailOver(g),
+		newHistoryResume(g))
 	return c
 }
 

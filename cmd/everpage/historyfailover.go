@@ -28,8 +28,10 @@ func newHistoryHandOver(g *globals) *cobra.Command {
 even if that is part of a restart. Then keep the old server stopped: the nodes no longer acknowledge
 it, but it would accept asynchronous commits.
 
-The successor has the configuration that the nodes have captured last. Its pg_hba.conf must admit
-the nodes. Replication slots, statistics and the rows of unlogged tables are lost.`,
+The successor has the configuration that the nodes have captured last. Replication slots, statistics
+and the rows of unlogged tables are lost.
+
+After "everpage detach" of a database that "everpage primary" has run, this command undoes that.`,
 		Example: `  everpage history hand-over
   everpage history hand-over --cancel`,
 		Args: cobra.NoArgs,
@@ -49,6 +51,29 @@ the nodes. Replication slots, statistics and the rows of unlogged tables are los
 	c.Flags().BoolVar(&req.Cancel, "cancel", false, "withdraw the permission")
 	commandLineOnly(c.Flags(), "cancel")
 	return c
+}
+
+func newHistoryResume(g *globals) *cobra.Command {
+	return &cobra.Command{
+		Use:   "resume",
+		Short: `Let "everpage primary" continue after a recovery, without the machines that are lost`,
+		Long: `Stop waiting for the machines of "everpage primary" that have not reported since the nodes were
+recovered from the object store. "everpage doctor" names them.
+
+The store may have missed a failover. The latest primary among the other machines then continues,
+and any commits that only a missing machine has are lost.`,
+		Example: `  everpage history resume`,
+		Args:    cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			return g.withAdmin(cmd.Context(), func(ctx context.Context, admin pb.AdminServiceClient) error {
+				if _, err := admin.ConfirmRecovery(ctx, &pb.ConfirmRecoveryRequest{}); err != nil {
+					return err
+				}
+				const text = `the nodes wait for no other machine; if none of the rest has the primary, "everpage doctor" says how to go on`
+				return g.printf(cmd.OutOrStdout(), map[string]bool{"resumed": true}, "%s\n", g.hint(text))
+			})
+		},
+	}
 }
 
 type failOver struct {

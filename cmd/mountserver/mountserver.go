@@ -89,12 +89,20 @@ func Run(ctx context.Context, o Options) error {
 	if o.Restore {
 		protectFromOOMKiller(o.Log)
 	}
+	var log *walDisk
+	o.OpenWAL = func(dir *overlay.Dir) (_ fusefs.WALDisk, err error) {
+		log, err = openWALDisk(o, dir)
+		return log, err
+	}
 	mounted, unmount := context.WithCancel(context.WithoutCancel(ctx))
 	defer unmount()
 	stopUnmounting := context.AfterFunc(ctx, unmount)
 	fs, err := fusefs.Mount(mounted, pages, o.Options)
 	if err != nil {
 		return err
+	}
+	if log != nil {
+		fs.Go(log.run)
 	}
 	if o.TuneThreads {
 		threads.TuneMount()

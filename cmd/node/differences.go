@@ -51,6 +51,9 @@ func (d Declared) primaryDifference(s *fsm.State) error {
 	declared := stream.WithoutPassword(conninfo)
 	attached := stream.WithoutPassword(s.Follow.Conninfo)
 	switch {
+	case s.Follow.Sender != "":
+		return duty.WithRemedy(fmt.Errorf(`the setting is %q, but "everpage primary" runs the primary`, declared),
+			"remove attach-primary from the node's settings, and restart the node")
 	case s.Follow.Conninfo == "":
 		return withChoice(fmt.Errorf("the setting is %q, but no primary is attached", declared), d.attachCommand())
 	case declared != attached:

@@ -20,11 +20,11 @@ type shared struct {
 // attachedSources counts the sources whose WAL this node receives; at least 1.
 func (n *node) attachedSources() int {
 	state, count := n.cluster.State(), 0
-	if state.Follow.Conninfo != "" {
+	if state.Follow.HasPrimary() {
 		count++
 	}
 	for _, source := range state.Sources {
-		if source.Follow.Conninfo != "" && source.Host(n.cluster.ID()) != nil {
+		if source.Follow.HasPrimary() && source.Host(n.cluster.ID()) != nil {
 			count++
 		}
 	}

@@ -14,6 +14,7 @@ import (
 	"everpage/chunk"
 	"everpage/cluster"
 	"everpage/cluster/fsm"
+	"everpage/cmd/inquiry"
 	"everpage/cmd/node/internal/accidents"
 	"everpage/cmd/node/internal/clocks"
 	"everpage/cmd/node/internal/damage"
@@ -165,7 +166,7 @@ func (s *source) assemble(ctx context.Context, started time.Time) (err error) {
 		Log:      s.log,
 		Duties:   s.duties,
 	})
-	waiter := latest.New(s.follower.Connector(), s.store, s.cluster.State, s.follower.RecordEnd, s.log)
+	waiter := latest.New(s.follower.Connector(), inquiry.Remote(s.follower.AskSender), s.store, s.cluster.State, s.follower.RecordEnd, s.log)
 	s.services = rpc.New(rpc.Options{
 		Node:           cfg.Node,
 		ClusterName:    cfg.Cluster,
@@ -179,6 +180,7 @@ func (s *source) assemble(ctx context.Context, started time.Time) (err error) {
 		Unused:         unusedToWire(cfg.UnusedSettings),
 		PageReads:      n.reads.Totals,
 		Grace:          cfg.GCGrace,
+		DeadAfter:      cfg.DeadAfter,
 		StoreURL:       cfg.Store,
 		StoreKeyFile:   cfg.StoreKeys.File(),
 		StoreKeys:      cfg.StoreKeys.Fingerprint(),

@@ -35,6 +35,8 @@ type Own struct {
 func Decide(nodes *pb.PrimaryView, own Own) Step {
 	isEmpty := nodes.Phase == pb.PrimaryView_PHASE_EMPTY
 	switch {
+	case !nodes.AcceptsWal:
+		return Step{Wait, "the nodes run release 0.8, which cannot take the WAL from a mount; upgrade them first"}
 	case nodes.Holder != nil:
 		return Step{Wait, nodes.Holder.Name + " has the primary lock"}
 

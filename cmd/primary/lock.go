@@ -1,7 +1,6 @@
 package primary
 
 import (
-	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
@@ -42,17 +41,18 @@ type lockState struct {
 	answers    int
 	lost       bool
 	ordered    bool
-	// These are the last ones that were not empty.
-	setting, password string
 }
 
 func (s lockState) isValid() bool { return time.Now().Before(s.validUntil) }
 
-// newLock starts asking for the lock. req lacks only the claim.
+// newClaim begins a tenure.
+func (r *runner) newClaim() *pb.LockClaim {
+	return &pb.LockClaim{Copy: r.describe(), Tenure: rand.Text(), PeriodMs: r.Period.Milliseconds()}
+}
+
+// newLock starts asking for the lock.
 func (r *runner) newLock(ctx context.Context, req *pb.HoldLockRequest) *lock {
-	l := &lock{nodes: r.nodes, period: r.Period, changed: make(chan struct{}, 1), due: make(chan struct{}, 1)}
-	l.claim = &pb.LockClaim{Copy: r.describe(), Tenure: rand.Text(), PeriodMs: r.Period.Milliseconds()}
-	req.Claim = l.claim
+	l := &lock{nodes: r.nodes, claim: req.Claim, period: r.Period, changed: make(chan struct{}, 1), due: make(chan struct{}, 1)}
 	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx)) // a shutdown may take longer than a period
 	var renewing sync.WaitGroup
 	renewing.Go(func() { l.run(ctx, req) })
@@ -99,8 +99,6 @@ func (l *lock) renew(ctx context.Context, req *pb.HoldLockRequest, asked time.Ti
 	if held {
 		l.last.validUntil = asked.Add(validity(l.period))
 		l.last.ordered = resp.Ordered
-		l.last.setting = cmp.Or(resp.Setting, l.last.setting)
-		l.last.password = cmp.Or(resp.Password, l.last.password)
 	}
 	signal(l.changed)
 	return held

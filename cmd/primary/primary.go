@@ -49,12 +49,12 @@ const (
 	RoleSpare  = "spare"
 )
 
-// Machine has the directories and the servers of a copy. Its methods other than Directories and Remove are called by one
+// Machine has the directories and the servers of a copy. Its methods other than Directories, DeliverWAL and Remove are called by one
 // goroutine.
 type Machine interface {
 	// Directories lists what the copy has made, and not removed.
 	Directories() ([]Directory, error)
-	// HasHeldDatabase reports whether it has ever had a directory.
+	// HasHeldDatabase reports whether the nodes have ever followed one of its directories.
 	HasHeldDatabase() bool
 	// Check returns why the machine could not succeed the primary.
 	Check(ctx context.Context, pages *pageapi.Client) error
@@ -63,8 +63,10 @@ type Machine interface {
 	Seed(ctx context.Context, password string) (Seed, error)
 	// Write makes the directory of a take-over that has fenced the primary. Its mount gets an ID.
 	Write(ctx context.Context, t *takeover.TakeOver, mountID string, at pageapi.Position) error
-	// Start starts the server of a directory, with a value of synchronous_standby_names unless that is empty.
-	Start(ctx context.Context, id, setting string) (Server, error)
+	// Start starts the server of a directory. Its mount sends the WAL to the nodes, which completes a pending take-over.
+	Start(ctx context.Context, id string) (Server, error)
+	// DeliverWAL sends recovered nodes the WAL of a directory whose server does not run, and returns once they have it.
+	DeliverWAL(ctx context.Context, pages *pageapi.Client, id string) error
 	// Deliver follows the exit of a directory's server. If that was shut down cleanly, it sends the nodes what a successor
 	// inherits, and returns the checkpoint even after an error. Otherwise it returns 0 at once.
 	Deliver(ctx context.Context, id string) (pg.LSN, error)
@@ -78,6 +80,11 @@ type Machine interface {
 type Directory struct {
 	ID       string // of the take-over that has made it
 	Shutdown pg.LSN // its last checkpoint if it was retired after a clean shutdown, and otherwise 0
+
+	// These are set once a cluster has followed it.
+	Cluster  string // ID of the last one
+	Timeline pg.TimelineID
+	Fork     pg.LSN
 }
 
 // Seed is the server whose base backup begins a new database.
@@ -87,6 +94,8 @@ type Seed interface {
 	Start(ctx context.Context) error
 	// Upload returns once the object store has the base backup that the nodes are taking.
 	Upload(ctx context.Context, pages *pageapi.Client) error
+	// DropRole drops the role of the nodes, and returns a position after that, once they can read it.
+	DropRole(ctx context.Context, pages *pageapi.Client) (pg.LSN, error)
 	// Close stops and deletes it.
 	Close() error
 }
@@ -96,8 +105,6 @@ type Server interface {
 	// Pause stops all its processes, and Continue resumes them.
 	Pause()
 	Continue()
-	// Require keeps synchronous_standby_names at a value.
-	Require(setting string)
 	// ShutDown begins a fast shutdown, also if it is paused.
 	ShutDown()
 	Kill()

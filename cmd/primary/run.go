@@ -19,6 +19,8 @@ const (
 	watchTimeout = 10 * time.Second
 	watchRetry   = 250 * time.Millisecond
 	leaveTimeout = time.Second
+	// deliverTimeout bounds one attempt to deliver WAL. The next one continues where it has stopped.
+	deliverTimeout = 15 * time.Second
 
 	// A machine is checked again after checkEvery, or after recheckEvery if it had a problem.
 	checkEvery   = time.Minute
@@ -44,7 +46,8 @@ type runner struct {
 	gaveWayAt time.Time
 	notBefore time.Time // of the next acquisition
 
-	failedStarts int // servers in a row that have ended with errNoStart
+	failedStarts int    // servers in a row that have ended with errNoStart
+	delivered    string // the last PrimaryView.Deliver, once that is done
 
 	mu        sync.Mutex // guards the following
 	said      string     // the last reason for waiting
@@ -95,6 +98,7 @@ func (r *runner) step(ctx context.Context, view *pb.PrimaryView) (acted bool, _ 
 	if step.Action == Wait || time.Now().Before(r.notBefore) {
 		r.sayWaiting(ctx, step.Reason, nil)
 		r.removeReplaced(ctx, view)
+		r.deliver(ctx, view.Deliver)
 		if view.Holder != nil && view.Followed != "" {
 			r.announce(RoleSpare, view)
 		}
@@ -107,7 +111,7 @@ func (r *runner) step(ctx context.Context, view *pb.PrimaryView) (acted bool, _ 
 	case Resume:
 		err = r.resume(ctx, view.Resumable)
 	case TakeOver:
-		err = r.takeOver(ctx, view.Order)
+		err = r.takeOver(ctx, r.newClaim(), view.Order, 0)
 	}
 	r.backOff(ctx, err)
 	return true, nil
@@ -180,11 +184,13 @@ func (r *runner) watch(ctx context.Context, purpose pb.WatchPrimaryRequest_Purpo
 		case r.failedStarts > 1 && time.Since(r.failedAt) < suspectFor:
 			req.Copy.Problem = errNoStart.Error()
 		case time.Since(r.gaveWayAt) < suspectFor:
-			req.Copy.Problem = "too few nodes have reached its last server at " + r.Address
+			req.Copy.Problem = "too few nodes have received the WAL of its last server"
 		}
 	}
 	for _, d := range directories {
-		req.Directories = append(req.Directories, &pb.PrimaryDirectory{Id: d.ID, ShutdownLsn: uint64(d.Shutdown)})
+		req.Directories = append(req.Directories, &pb.PrimaryDirectory{
+			Id: d.ID, ShutdownLsn: uint64(d.Shutdown), Cluster: d.Cluster, Timeline: d.Timeline, ForkLsn: uint64(d.Fork),
+		})
 	}
 	ctx, cancel := context.WithTimeout(ctx, watchTimeout)
 	defer cancel()
@@ -193,7 +199,9 @@ func (r *runner) watch(ctx context.Context, purpose pb.WatchPrimaryRequest_Purpo
 	return view, err
 }
 
-func (r *runner) describe() *pb.PrimaryCopy { return &pb.PrimaryCopy{Name: r.Name, Address: r.Address} }
+func (r *runner) describe() *pb.PrimaryCopy {
+	return &pb.PrimaryCopy{Name: r.Name, Address: r.Address, SendsWal: true}
+}
 
 // leave takes the copy off the list of spares. Otherwise it drops out a little later.
 func (r *runner) leave(ctx context.Context) {
@@ -208,6 +216,22 @@ func (r *runner) removeReplaced(ctx context.Context, view *pb.PrimaryView) {
 			r.sayWaiting(ctx, "could not delete the replaced directory "+id, err)
 		}
 	}
+}
+
+// deliver sends recovered nodes the WAL of a directory, unless that is done. id may be empty.
+func (r *runner) deliver(ctx context.Context, id string) {
+	if id == "" || id == r.delivered {
+		r.delivered = id
+		return
+	}
+	delivering, cancel := context.WithTimeout(ctx, deliverTimeout)
+	defer cancel()
+	if err := r.Machine.DeliverWAL(delivering, r.nodes.client(), id); err != nil {
+		r.sayWaiting(ctx, "the recovered nodes do not have the WAL of the directory "+id+" yet", err)
+		return
+	}
+	r.Log.Info("the recovered nodes have the WAL of a directory", "directory", id)
+	r.delivered = id
 }
 
 // sayWaiting logs a reason unless it was the last one. cause may be nil, and may vary.

@@ -18,19 +18,21 @@ import (
 var (
 	errExited   = errors.New("its server has exited")
 	errReplaced = errors.New("its server was replaced")
-	errGaveWay  = errors.New("too few nodes reach its server, so it has given way to a spare")
-	errNoStart  = errors.New(`its server has exited before the nodes could stream from it. If the server's log names a setting, ` +
+	errGaveWay  = errors.New("too few nodes get its WAL, so it has given way to a spare")
+	errStranded = errors.New("its server could not shut down, because too few nodes take its WAL")
+	errNoStart  = errors.New(`its server has exited before it could send any WAL. If the server's log names a setting, ` +
 		`start the command with "-- -c NAME=VALUE", and then correct the setting with ALTER SYSTEM`)
 )
 
-// streamWait is how long a shutdown is postponed while the nodes have yet to connect to a new server. Unless they receive
-// its shutdown checkpoint, a successor gets no replication slots.
+// streamWait is how long a shutdown is postponed while a new server is starting. One that is interrupted writes no shutdown
+// checkpoint, and its successor gets no replication slots.
 const streamWait = 3 * time.Second
 
 // events is what attend tells supervise.
 type events struct {
 	streamed chan struct{} // is closed once enough nodes have streamed from the server
 	giveWay  chan struct{}
+	stranded chan struct{} // for a period, too few nodes have taken its WAL
 }
 
 func (e events) hasStreamed() bool {
@@ -58,15 +60,15 @@ func (e events) streamedOrAfter(wait time.Duration) <-chan struct{} {
 // serve runs the server of a directory until that has exited, and releases the lock.
 func (r *runner) serve(ctx context.Context, l *lock, id string) error {
 	defer r.retire(context.WithoutCancel(ctx), l, id)
-	server, err := r.Machine.Start(ctx, id, l.state().setting)
+	server, err := r.Machine.Start(ctx, id)
 	if err != nil {
 		return fmt.Errorf("could not start the server: %w", err)
 	}
 	r.problem = nil
 	r.checkAt = time.Now().Add(checkEvery)
 
-	e := events{streamed: make(chan struct{}), giveWay: make(chan struct{}, 1)}
-	attending, stop := context.WithCancel(ctx)
+	e := events{streamed: make(chan struct{}), giveWay: make(chan struct{}, 1), stranded: make(chan struct{}, 1)}
+	attending, stop := context.WithCancel(context.WithoutCancel(ctx)) // a shutdown needs the nodes too
 	var attendant sync.WaitGroup
 	attendant.Go(func() { r.attend(attending, l, id, e) })
 	defer attendant.Wait()
@@ -98,15 +100,16 @@ type serverState int
 const (
 	running serverState = iota
 	paused
-	stopping // it admits no client, so it needs no lock
+	stopping // it admits no client, so it needs no lock; but its last flush needs the nodes
 	killed
 )
 
 // supervise lets a server answer only while the lock is valid. It calls nothing that can wait, so it pauses the server in time.
 func (r *runner) supervise(ctx context.Context, l *lock, server Server, e events) error {
 	state, outcome := running, errExited
-	interrupted, gaveWay := ctx.Done(), false
+	interrupted, gaveWay, stranded := ctx.Done(), false, false
 	mayShutDown := e.streamedOrAfter(streamWait) // nil once that has happened
+	var stoppingSince time.Time
 	for {
 		lock := l.state()
 		switch {
@@ -114,6 +117,9 @@ func (r *runner) supervise(ctx context.Context, l *lock, server Server, e events
 		case lock.lost:
 			server.Kill()
 			state, outcome = killed, errReplaced
+		case state == stopping && time.Since(later(lock.validUntil, stoppingSince)) >= r.Period, state == stopping && stranded:
+			server.Kill()
+			state, outcome = killed, errStranded
 		case state == stopping:
 		case gaveWay: // a shutdown would wait for the nodes
 			server.Kill()
@@ -122,6 +128,7 @@ func (r *runner) supervise(ctx context.Context, l *lock, server Server, e events
 			r.Log.Info("shutting the server down", "ordered", lock.ordered)
 			server.ShutDown()
 			state, outcome = stopping, nil
+			stoppingSince = time.Now()
 		case state == running && !lock.isValid():
 			server.Pause()
 			state = paused
@@ -131,10 +138,12 @@ func (r *runner) supervise(ctx context.Context, l *lock, server Server, e events
 			state = running
 			r.Log.Info("the nodes have confirmed the primary lock; the server continues")
 		}
-		server.Require(lock.setting)
 		var expired <-chan time.Time
-		if state == running {
+		switch state {
+		case running:
 			expired = time.After(time.Until(lock.validUntil))
+		case stopping:
+			expired = time.After(time.Until(later(lock.validUntil, stoppingSince).Add(r.Period)))
 		}
 		select {
 		case <-server.Exited():
@@ -145,17 +154,25 @@ func (r *runner) supervise(ctx context.Context, l *lock, server Server, e events
 			mayShutDown = nil
 		case <-e.giveWay:
 			gaveWay = true
+		case <-e.stranded:
+			stranded = state == stopping
 		case <-l.changed:
 		case <-expired:
 		}
 	}
 }
 
+func later(a, b time.Time) time.Time {
+	if a.After(b) {
+		return a
+	}
+	return b
+}
+
 // attend does all else that the holder must, until ctx ends.
 func (r *runner) attend(ctx context.Context, l *lock, id string, e events) {
 	var view *pb.PrimaryView
 	var unreachable lasting // the nodes confirm the lock, but too few of them stream
-	attached := time.Now()
 	for ctx.Err() == nil {
 		var err error
 		view, err = r.watch(ctx, pb.WatchPrimaryRequest_PURPOSE_HOLD, view)
@@ -165,7 +182,7 @@ func (r *runner) attend(ctx context.Context, l *lock, id string, e events) {
 			_ = retry.Sleep(ctx, watchRetry) // the loop ends with ctx
 			continue
 		}
-		if view.Order != nil || slices.Contains(view.Replaced, id) {
+		if view.Order != nil || slices.Contains(view.Replaced, id) || (view.Followed != "" && view.Followed != id) {
 			signal(l.due)
 		}
 		if view.Followed == id {
@@ -175,13 +192,15 @@ func (r *runner) attend(ctx context.Context, l *lock, id string, e events) {
 		if view.Followed == id && view.Unreachable == "" && !e.hasStreamed() {
 			close(e.streamed)
 		}
-		if !view.NeedsAttach {
-			attached = time.Now()
-		} else if !r.attachAgain(ctx, l) && time.Since(attached) > r.Period {
-			r.sayWaiting(ctx, "commits wait", errNoPassword)
+		if len(view.Awaited) > 0 {
+			r.sayWaiting(ctx, view.Refusal, nil)
+		}
+		if view.Deliver != id { // its mount delivers that
+			r.deliver(ctx, view.Deliver)
 		}
 		if unreachableFor > r.Period {
 			r.sayWaiting(ctx, "commits wait", errors.New(view.Unreachable))
+			signal(e.stranded)
 			if view.Refusal == "" && slices.ContainsFunc(view.Spares, isReady) {
 				signal(e.giveWay)
 			}
@@ -210,17 +229,3 @@ func (l *lasting) note(holds bool) time.Duration {
 }
 
 func isReady(spare *pb.PrimaryCopy) bool { return spare.Problem == "" }
-
-var errNoPassword = errors.New(`the recovered nodes do not stream from the server; "everpage doctor" says how to attach it`)
-
-// attachAgain gives recovered nodes the password that the lost ones had, if this copy has heard it from those. It reports
-// whether that has worked.
-func (r *runner) attachAgain(ctx context.Context, l *lock) bool {
-	lock := l.state()
-	if !lock.isValid() || lock.password == "" {
-		return false
-	}
-	err := r.attach(ctx, l, lock.password)
-	r.Log.Debug("attached the server to the recovered nodes", "error", err)
-	return err == nil
-}

@@ -18,29 +18,42 @@ import (
 
 // This file has the steps that acquire the lock. Each releases it before it returns.
 
-// create gives the source the history of an empty database, which the next step takes over.
-func (r *runner) create(ctx context.Context) (err error) {
+// create gives the source the history of an empty database, and takes that over. It keeps the lock in between, so that the
+// first holder is the machine that has the password.
+func (r *runner) create(ctx context.Context) error {
 	r.Log.Info("creating the database")
 	password := rand.Text()
 	seed, err := r.Machine.Seed(ctx, password)
 	if err != nil {
 		return fmt.Errorf("could not create the database: %w", err)
 	}
-	l := r.newLock(ctx, &pb.HoldLockRequest{Seed: seed.SystemID()})
-	defer r.release(ctx, l, 0)
-	defer func() { err = errors.Join(err, seed.Close()) }()
-	if err := l.await(ctx, 1); err != nil {
+	l := r.newLock(ctx, &pb.HoldLockRequest{Claim: r.newClaim(), Seed: seed.SystemID()})
+	end, err := r.runSeed(ctx, l, seed, password)
+	if err := errors.Join(err, seed.Close()); err != nil {
+		r.release(ctx, l, 0)
 		return err
+	}
+	l.stop()
+	return r.takeOver(ctx, l.claim, nil, end)
+}
+
+// runSeed returns the position that the first directory must have.
+func (r *runner) runSeed(ctx context.Context, l *lock, seed Seed, password string) (pg.LSN, error) {
+	if err := l.await(ctx, 1); err != nil {
+		return 0, err
 	}
 	ctx, stop := whileNotLost(ctx, l)
 	defer stop()
 	if err := seed.Start(ctx); err != nil {
-		return err
+		return 0, err
 	}
 	if err := r.attach(ctx, l, password); err != nil {
-		return fmt.Errorf("the nodes could not attach the new database at %s (--advertise): %w", r.Address, err)
+		return 0, fmt.Errorf("the nodes could not attach the new database at %s (--advertise): %w", r.Address, err)
 	}
-	return seed.Upload(ctx, r.nodes.client())
+	if err := seed.Upload(ctx, r.nodes.client()); err != nil {
+		return 0, err
+	}
+	return seed.DropRole(ctx, r.nodes.client())
 }
 
 // whileNotLost returns a context that ends once the nodes deny a lock.
@@ -78,7 +91,7 @@ const attachTimeout = time.Minute
 
 // resume starts the server of the primary's directory again.
 func (r *runner) resume(ctx context.Context, id string) error {
-	l := r.newLock(ctx, &pb.HoldLockRequest{Directory: &pb.PrimaryDirectory{Id: id, ShutdownLsn: uint64(r.shutdownOf(id))}})
+	l := r.newLock(ctx, &pb.HoldLockRequest{Claim: r.newClaim(), Directory: &pb.PrimaryDirectory{Id: id, ShutdownLsn: uint64(r.shutdownOf(id))}})
 	if err := l.await(ctx, 1); err != nil {
 		r.release(ctx, l, r.shutdownOf(id))
 		return err
@@ -96,10 +109,10 @@ func (r *runner) shutdownOf(id string) pg.LSN {
 	return 0
 }
 
-// takeOver fences the primary, and runs its successor. order may be nil.
-func (r *runner) takeOver(ctx context.Context, order *pb.FailoverOrder) error {
+// takeOver fences the primary, and runs its successor. order may be nil. The primary's WAL must reach an LSN.
+func (r *runner) takeOver(ctx context.Context, claim *pb.LockClaim, order *pb.FailoverOrder, atLeast pg.LSN) error {
 	id, mountID := takeover.NewDisposableID()
-	l := r.newLock(ctx, &pb.HoldLockRequest{Directory: &pb.PrimaryDirectory{Id: id}}) // it is denied until the fence is up
+	l := r.newLock(ctx, &pb.HoldLockRequest{Claim: claim, Directory: &pb.PrimaryDirectory{Id: id}}) // it is denied until the fence is up
 	t := &takeover.TakeOver{Admin: r.nodes.client()}
 	t.Request = takeover.Request{
 		ID: id, Holder: r.Name, Address: r.Address, HasTarget: order.GetLsn() != 0, Mount: true, KeepsLimit: true, Claim: l.claim, Order: order.GetId(),
@@ -108,6 +121,9 @@ func (r *runner) takeOver(ctx context.Context, order *pb.FailoverOrder) error {
 	err := t.Run(ctx, func(ctx context.Context) error {
 		signal(l.due)
 		at := pageapi.Position{Branch: t.Fence.Branch, LSN: pg.LSN(t.Fence.EndLsn)}
+		if at.LSN < atLeast {
+			return fmt.Errorf("the nodes that respond have the WAL only up to %s, and not up to %s", at.LSN, atLeast)
+		}
 		if t.HasTarget {
 			at = pageapi.Position{Branch: order.Branch, LSN: pg.LSN(order.Lsn)}
 		}

@@ -116,6 +116,7 @@ var Table = map[string]Rule{
 	"AdminService/ReleaseLock":        {Roles: primary, Changes: true},
 	"AdminService/AttachHolder":       {Roles: primary, Changes: true},
 	"AdminService/HandOver":           {Roles: admin, Changes: true},
+	"AdminService/ConfirmRecovery":    {Roles: admin, Changes: true},
 	"AdminService/OrderFailover":      {Roles: admin, Changes: true},
 	"AdminService/MakePrimaryToken":   {Roles: admin, Changes: true, Secret: true, Scope: WholeCluster},
 	"AdminService/RedeemPrimaryToken": {Roles: []pki.Role{pki.Nobody, pki.Primary}, Changes: true, Secret: true, Scope: WholeCluster},

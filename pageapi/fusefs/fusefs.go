@@ -27,6 +27,7 @@ type FS struct {
 	passthrough atomic.Bool // is worth trying
 	synced      atomic.Bool // the server has synced a file
 	callers     *callers
+	wal         WALDisk        // nil unless the overlay is disposable
 	served      sync.WaitGroup // the servers of all mount points, and the functions of Go
 
 	wanted  *period // ends when the data directory should be unmounted
@@ -69,8 +70,15 @@ func Mount(ctx context.Context, pages datadir.BlockReader, o Options) (*FS, erro
 	if err := awaitFinished(ctx, d, o.Await); err != nil {
 		return nil, errors.Join(err, d.Close())
 	}
+	var walDisk WALDisk
+	if d.Disposable() {
+		walDisk, err = o.OpenWAL(d)
+		if err != nil {
+			return nil, errors.Join(err, d.Close())
+		}
+	}
 	f := &FS{
-		dir: d, o: o, tag: tagOf(o.Label),
+		dir: d, o: o, wal: walDisk, tag: tagOf(o.Label),
 		trees: trees, wanted: newPeriod(ctx), mounted: newPeriod(context.WithoutCancel(ctx)),
 		callers: &callers{waiting: map[*caller]bool{}},
 	}

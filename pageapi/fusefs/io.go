@@ -43,6 +43,11 @@ func (o *opens) arePassedThrough() bool {
 func (t *tree) Open(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenOut) fuse.Status {
 	n := t.node(in.NodeId)
 	writable := in.Flags&unix.O_ACCMODE != unix.O_RDONLY
+	if segment := t.segmentOf(n.file.Path()); segment != "" {
+		if result := t.openSegment(in.Pid, in.Flags, segment); !result.Ok() {
+			return result
+		}
+	}
 	if limiter := t.fs.o.Limiter; limiter != nil {
 		limiter.Open(cancel, n.file.Path(), in.Pid, writable)
 	}
@@ -221,6 +226,9 @@ func (t *tree) Writev(cancel <-chan struct{}, in *fuse.WriteIn, data [][]byte) (
 
 // Fsync implements fuse.RawFileSystem.
 func (t *tree) Fsync(_ <-chan struct{}, in *fuse.FsyncIn) fuse.Status {
+	if t.tablespace == walTablespace {
+		return t.syncWAL(in)
+	}
 	if t.dir.Disposable() { // the kernel has sent any buffers, and after this answer it no longer asks
 		return fuse.ENOSYS
 	}

@@ -38,6 +38,11 @@ func (t *tree) creationOf(h *fuse.InHeader, name string) creation {
 // Create implements fuse.RawFileSystem.
 func (t *tree) Create(_ <-chan struct{}, in *fuse.CreateIn, name string, out *fuse.CreateOut) fuse.Status {
 	c := t.creationOf(&in.InHeader, name)
+	if segment := t.segmentOf(c.path); segment != "" {
+		if result := t.openSegment(in.Pid, in.Flags, segment); !result.Ok() {
+			return result
+		}
+	}
 	if result := t.createFile(c, in.Mode, &out.EntryOut); !result.Ok() {
 		return result
 	}
@@ -104,7 +109,11 @@ func (t *tree) Readlink(_ <-chan struct{}, h *fuse.InHeader) ([]byte, fuse.Statu
 
 // Unlink implements fuse.RawFileSystem.
 func (t *tree) Unlink(_ <-chan struct{}, h *fuse.InHeader, name string) fuse.Status {
-	return t.remove(t.child(h.NodeId, name), t.dir.Remove)
+	p := t.child(h.NodeId, name)
+	if segment := t.segmentOf(p); segment != "" {
+		return status(t.fs.wal.Remove(segment))
+	}
+	return t.remove(p, t.dir.Remove)
 }
 
 // Rmdir implements fuse.RawFileSystem.

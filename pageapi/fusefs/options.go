@@ -3,6 +3,7 @@
 package fusefs
 
 import (
+	"context"
 	"log/slog"
 	"time"
 
@@ -26,6 +27,8 @@ type Options struct {
 	Remote    overlay.Remote
 	Limiter   Limiter
 	DropHints bool // as in overlay.Options
+	// OpenWAL is required for a disposable overlay. It is called once that is open, before anything is mounted.
+	OpenWAL func(*overlay.Dir) (WALDisk, error)
 
 	// The remaining fields exist for compatibility with earlier releases.
 	Throttle   Throttle      // takes the place of Limiter
@@ -41,6 +44,16 @@ type Limiter interface {
 	// Write is called before bytes are written or allocated. An error refuses that. Linux holds the file's inode lock
 	// meanwhile, so the delay for a relation must be short. A large write is announced in several parts.
 	Write(cancel <-chan struct{}, path string, bytes int) error
+}
+
+// WALDisk makes the WAL of a disposable overlay durable. A context ends if the calling process is killed.
+type WALDisk interface {
+	// Open is called before any segment is opened.
+	Open(ctx context.Context) error
+	// Flush is the fdatasync of a segment. It must call check after reading the segment, and fail if that does.
+	Flush(ctx context.Context, segment string, check func() error) error
+	// Remove takes the place of removing a segment.
+	Remove(segment string) error
 }
 
 // Reserver is a Limiter that keeps temporary files from filling the disk.

@@ -155,3 +155,15 @@ func (b Barriers) Close() {
 		_ = d.Close() // nothing was written through it
 	}
 }
+
+// Create is Replace for a file whose directory may not exist yet.
+func Create(path string, b []byte) error {
+	dir := filepath.Dir(path)
+	if err := os.Mkdir(dir, 0o700); err != nil && !errors.Is(err, os.ErrExist) {
+		return err
+	}
+	if err := Sync(filepath.Dir(dir)); err != nil {
+		return err
+	}
+	return Replace(path, b)
+}

@@ -198,6 +198,12 @@ func ASCIIConninfo(conninfo string) string {
 // filesOf are the keywords that have the client read files, or become somebody by a socket.
 var filesOf = []string{"service", "servicefile", "passfile", "sslcert", "sslkey", "sslrootcert", "sslcrl", "sslcrldir", "krbsrvname"}
 
+// LocalConninfo returns the connection string for a role on the Unix socket in a directory.
+func LocalConninfo(dir, port, role string) string {
+	quote := strings.NewReplacer(`\`, `\\`, `'`, `\'`).Replace
+	return fmt.Sprintf("host='%s' port='%s' user='%s' dbname=%s", quote(dir), quote(port), quote(role), MaintenanceDatabase)
+}
+
 // FromElsewhere sanitizes a conninfo received from another machine. It must not refer to local files, and the local
 // password and .pgpass are disabled for it. Otherwise a remote caller could have them sent to any server.
 func FromElsewhere(conninfo string) (string, error) {

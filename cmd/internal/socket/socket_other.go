@@ -12,3 +12,11 @@ import (
 func Dial(context.Context, string) (net.Conn, error) {
 	return nil, errors.New("connecting to a clone requires Linux")
 }
+
+// DialerAs connects to Unix sockets as the account with this ID.
+type DialerAs int
+
+// DialContext fails: only on Linux can one thread be another account.
+func (DialerAs) DialContext(context.Context, string, string) (net.Conn, error) {
+	return nil, errors.ErrUnsupported
+}

@@ -1,9 +1,9 @@
 // Package machine has the directories and the servers of "everpage primary" on this machine. All of it is below one directory:
 //
 //	everpage-primary   marks it as ours, and is locked by the running copy
-//	held               exists once it has had a database
+//	held               exists once a directory that the nodes have followed was deleted
 //	data               a link to the last data directory
-//	data-ID            a mounted data directory, with data-ID.everpage, data-ID.wal and data-ID.tablespaces
+//	data-ID            a mounted data directory, with data-ID.everpage, data-ID.wal, data-ID.tablespaces and the mountserver.SideFiles
 //	mounts             the home of the supervisor, which runs in this process
 //	seed               a new database, until the nodes have its base backup
 //	client.pem         the certificate that a token was redeemed for
@@ -26,6 +26,7 @@ import (
 
 	"everpage/cluster/link"
 	"everpage/cmd/clone"
+	"everpage/cmd/mountserver"
 	"everpage/cmd/primary"
 	"everpage/pageapi"
 	"everpage/pageapi/datadir"
@@ -76,7 +77,7 @@ type Machine struct {
 	home   clone.Home
 	mounts *clone.Client
 
-	hasSeeded bool // this process has created the database
+	hasSeeded bool // the next directory is the first of a database that this process has created
 
 	mu             sync.Mutex // guards the supervisor, and serializes the removal of directories
 	stopSupervisor func()     // nil while it does not run
@@ -236,17 +237,23 @@ func (m *Machine) Directories() (list []primary.Directory, _ error) {
 		id, isData := strings.CutPrefix(name, dataPrefix)
 		isListed := slices.ContainsFunc(list, func(d primary.Directory) bool { return d.ID == id })
 		if isData && !isListed && datadir.TakeOverID.MatchString(id) {
-			list = append(list, m.describe(id))
+			d, err := m.describe(id)
+			if err != nil {
+				return nil, err
+			}
+			list = append(list, d)
 		}
 	}
 	return list, nil
 }
 
-func (m *Machine) describe(id string) primary.Directory {
-	if overlay.Disposed(clone.OverlayOf(m.dataDir(id))) {
-		return primary.Directory{ID: id}
+func (m *Machine) describe(id string) (primary.Directory, error) {
+	followed, err := mountserver.ReadFollowed(m.dataDir(id))
+	d := primary.Directory{ID: id, Cluster: followed.Cluster, Timeline: followed.Timeline, Fork: followed.Fork}
+	if !overlay.Disposed(clone.OverlayOf(m.dataDir(id))) {
+		d.Shutdown = m.shutdownOf(id)
 	}
-	return primary.Directory{ID: id, Shutdown: m.shutdownOf(id)}
+	return d, err
 }
 
 // shutdownOf returns the shutdown checkpoint in a directory's pg_control, or 0. That file may be all that a crash has left.
@@ -261,8 +268,20 @@ func (m *Machine) shutdownOf(id string) pg.LSN {
 
 // HasHeldDatabase implements primary.Machine.
 func (m *Machine) HasHeldDatabase() bool {
-	_, err := os.Lstat(m.path(heldFile))
-	return !errors.Is(err, fs.ErrNotExist)
+	if _, err := os.Lstat(m.path(heldFile)); !errors.Is(err, fs.ErrNotExist) {
+		return true
+	}
+	directories, err := m.Directories()
+	return err != nil || slices.ContainsFunc(directories, func(d primary.Directory) bool { return d.Cluster != "" })
+}
+
+// markHeld keeps HasHeldDatabase true once a directory that was followed is deleted.
+func (m *Machine) markHeld(dir string) error {
+	followed, err := mountserver.ReadFollowed(dir)
+	if err == nil && followed.Cluster == "" {
+		return nil
+	}
+	return disk.Replace(m.path(heldFile), []byte("This directory has held a database, so --create makes no other one here.\n"))
 }
 
 // Remove implements primary.Machine.
@@ -281,6 +300,9 @@ func (m *Machine) Remove(ctx context.Context, id string) error {
 			return err
 		}
 	}
+	if err := m.markHeld(dir); err != nil {
+		return err
+	}
 	m.Log.Info("deleting a replaced directory", "directory", id)
 	return m.deleteFiles(dir)
 }
@@ -290,7 +312,11 @@ func (m *Machine) deleteFiles(dir string) error {
 	if err := overlay.DeleteTablespaces(clone.OverlayOf(dir), m.Account.UID); err != nil {
 		m.Log.Warn("could not delete the files of a tablespace", "error", err)
 	}
-	return errors.Join(os.RemoveAll(clone.OverlayOf(dir)), os.RemoveAll(dir+".tablespaces"), os.RemoveAll(fusefs.WALPoint(dir)), os.RemoveAll(dir))
+	var errs []error
+	for _, path := range append([]string{clone.OverlayOf(dir), dir + ".tablespaces", fusefs.WALPoint(dir), dir}, mountserver.SideFiles(dir)...) {
+		errs = append(errs, os.RemoveAll(path))
+	}
+	return errors.Join(errs...)
 }
 
 // warningsOf returns a logger that omits the routine of the supervisor.

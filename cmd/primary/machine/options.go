@@ -19,10 +19,25 @@ import (
 
 // reserved are the settings that the user must not give, with the reason.
 var reserved = map[string]string{
-	"synchronous_standby_names": "commits wait for a majority of the nodes, which this command names itself",
+	"synchronous_standby_names": "each flush of the WAL already waits for a majority of the nodes",
 	"restart_after_crash":       "a take-over replaces a server that has crashed",
 	"data_directory":            "this command makes the data directory",
 	"config_file":               "the configuration moves with the data directory",
+}
+
+// forced end the command line, so that neither the configuration nor the user's options can change them.
+var forced = []string{
+	"restart_after_crash=off",
+	stream.LocalOptions + "=on",
+
+	// The mount sends the WAL when the server calls fdatasync, and nothing else may delay a commit or stand in for that.
+	"fsync=on",
+	"wal_sync_method=fdatasync",
+	"synchronous_standby_names=",
+
+	// The mount finds the end of a sparse segment at once, and can keep one that is removed, but not one that is reused.
+	"wal_init_zero=off",
+	"wal_recycle=off",
 }
 
 // shortOptions are those options of postgres that take a value, with the setting that matters here.
@@ -110,8 +125,11 @@ func (m *Machine) arguments(dir string) []string {
 	if m.owner().Do(func() error { return unix.Faccessat(unix.AT_FDCWD, packagedSocketDir, unix.W_OK, unix.AT_EACCESS) }) == nil {
 		sockets = packagedSocketDir
 	}
-	fixed := []string{"-c", "restart_after_crash=off", "-c", stream.LocalOptions + "=on"}
-	return slices.Concat([]string{"-D", dir, "-p", port, "-h", listen, "-k", sockets}, m.Options, fixed)
+	arguments := slices.Concat([]string{"-D", dir, "-p", port, "-h", listen, "-k", sockets}, m.Options)
+	for _, setting := range forced {
+		arguments = append(arguments, "-c", setting)
+	}
+	return arguments
 }
 
 // environment omits what would configure Everpage, or redirect the server.

@@ -2,6 +2,7 @@ package machine
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
@@ -15,8 +16,11 @@ import (
 
 	"everpage/cmd/attachwait"
 	"everpage/cmd/clone"
+	"everpage/cmd/inquiry"
 	"everpage/cmd/internal/session"
+	"everpage/cmd/mountserver"
 	"everpage/cmd/primary"
+	"everpage/cmd/target"
 	"everpage/pageapi"
 	"everpage/pageapi/datadir"
 	"everpage/pageapi/overlay"
@@ -31,19 +35,22 @@ import (
 // nothing.
 
 const (
-	seedMark = "# Only the nodes may log in until the database is created.\n"
-	seedHBA  = seedMark + "host replication,postgres " + pageapi.NodeRole + " all scram-sha-256\n"
+	seedMark  = "# Only the nodes may log in until the database is created.\n"
+	seedHBA   = seedMark + "host replication,postgres " + pageapi.SeedRole + " all scram-sha-256\n" + seedLocal
+	seedLocal = "local postgres postgres trust\n" // only the account can enter the directory of its socket
 
-	firstHBA = `# The nodes log in as everpage, to replication and postgres. Commits wait while they are not admitted.
-# TYPE  DATABASE     USER  ADDRESS  METHOD
+	firstHBA = `# TYPE  DATABASE     USER  ADDRESS  METHOD
 local   all          all            peer
 host    all          all   all      scram-sha-256
 host    replication  all   all      scram-sha-256
 `
+	// The mount logs in as postgres, to report the configuration and the sort order. Another account needs these for that.
+	accountHBA   = "local   all          postgres       peer map=server\n"
+	accountIdent = "server  postgres  postgres\nserver  %q  postgres\n"
 )
 
 // admitClients gives the successor of a seed its access rules.
-func admitClients(dir string) error {
+func (m *Machine) admitClients(dir string) error {
 	path := filepath.Join(dir, "pg_hba.conf")
 	content, err := os.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) || (err == nil && !bytes.Contains(content, []byte(seedMark))) {
@@ -52,17 +59,22 @@ func admitClients(dir string) error {
 	if err != nil {
 		return err
 	}
-	return disk.Replace(path, []byte(firstHBA))
+	if m.Account.Name == "postgres" {
+		return disk.Replace(path, []byte(firstHBA))
+	}
+	if err := disk.Replace(filepath.Join(dir, "pg_ident.conf"), fmt.Appendf(nil, accountIdent, m.Account.Name)); err != nil {
+		return err
+	}
+	return disk.Replace(path, []byte(accountHBA+firstHBA))
 }
 
 // walLayout is how a new database writes its WAL, in bytes.
 type walLayout struct{ segment, max, slots int64 }
 
-// layoutFor derives that from a limit, and the free space of its file system. Slots may retain at least the limit,
-// so that a load is slowed down before the nodes lose theirs.
+// layoutFor derives that from a limit, and the free space of its file system.
 func layoutFor(limit, free int64) walLayout {
 	const megabyte, roomyLimit = 1 << 20, 1 << 30
-	l := walLayout{segment: 16 * megabyte, max: min((limit-64*megabyte)/5, 8<<30), slots: max(limit, min(4*limit, free/2))}
+	l := walLayout{segment: 16 * megabyte, max: min((limit-64*megabyte)/5, 8<<30), slots: mountserver.RetainedWAL(limit, free)}
 	if limit < roomyLimit {
 		l.segment = megabyte
 	}
@@ -78,6 +90,7 @@ type seed struct {
 	bin      string
 	systemID uint64
 	server   *process // nil until it is started
+	sockets  string   // a private directory, while it is started
 	log      bytes.Buffer
 }
 
@@ -139,11 +152,11 @@ func (m *Machine) superuserPassword() (string, error) {
 func rolesScript(superuserPassword, nodePassword string) string {
 	lines := []string{
 		"ALTER ROLE postgres PASSWORD " + session.Literal(superuserPassword),
-		"CREATE ROLE " + pageapi.NodeRole + " LOGIN REPLICATION PASSWORD " + session.Literal(nodePassword),
-		"GRANT pg_read_all_stats TO " + pageapi.NodeRole,
+		"CREATE ROLE " + pageapi.SeedRole + " LOGIN REPLICATION PASSWORD " + session.Literal(nodePassword),
+		"GRANT pg_read_all_stats TO " + pageapi.SeedRole,
 	}
 	for _, privilege := range stream.ConfigurationPrivileges() {
-		lines = append(lines, "GRANT "+privilege+" TO "+pageapi.NodeRole)
+		lines = append(lines, "GRANT "+privilege+" TO "+pageapi.SeedRole)
 	}
 	return strings.Join(lines, "\n") + "\n"
 }
@@ -198,7 +211,17 @@ func (s *seed) SystemID() uint64 { return s.systemID }
 
 // Start implements primary.Seed.
 func (s *seed) Start(ctx context.Context) (err error) {
-	cmd := s.m.command(s.bin, "postgres", s.m.arguments(s.dir())...)
+	s.sockets, err = os.MkdirTemp("", "everpage-seed-")
+	if err != nil {
+		return err
+	}
+	if owner := s.m.owner(); owner != nil {
+		if err := os.Chown(s.sockets, owner.UID, owner.GID); err != nil {
+			return err
+		}
+	}
+	forBaseBackup := []string{"-k", s.sockets, "-c", "wal_level=replica", "-c", "max_wal_senders=20", "-c", "max_replication_slots=20"}
+	cmd := s.m.command(s.bin, "postgres", append(s.m.arguments(s.dir()), forBaseBackup...)...)
 	cmd.Stdout, cmd.Stderr = &s.log, &s.log
 	server, err := start(cmd)
 	if err != nil {
@@ -228,11 +251,30 @@ func (s *seed) Upload(ctx context.Context, pages *pageapi.Client) error {
 	if _, err := attachwait.Wait(ctx, pages, &pb.AttachResponse{}, func(*pb.FollowStatus) {}); err != nil {
 		return fmt.Errorf("the base backup of the new database has failed: %w", err)
 	}
-	if err := s.m.Upload(ctx, pages); err != nil {
-		return err
+	return s.m.Upload(ctx, pages)
+}
+
+// DropRole implements primary.Seed. The nodes keep the connections that they have.
+func (s *seed) DropRole(ctx context.Context, pages *pageapi.Client) (pg.LSN, error) {
+	_, port := s.m.listenAddress()
+	port = cmp.Or(parseOptions(s.m.Options)["port"], port)
+	conn, err := stream.Connect(ctx, stream.LocalConninfo(s.sockets, port, "postgres"), stream.SQL, "everpage primary")
+	if err != nil {
+		return 0, err
+	}
+	defer conn.Close()
+	if _, err := conn.Query(ctx, "SET synchronous_commit = on; DROP OWNED BY "+pageapi.SeedRole+"; DROP ROLE "+pageapi.SeedRole); err != nil {
+		return 0, err
+	}
+	position, err := inquiry.Session{Conn: conn}.Position(ctx)
+	if err != nil {
+		return 0, err
+	}
+	if _, err := s.m.resolver(pages).Resolve(ctx, target.Spec{LSN: position.LSN.String()}); err != nil {
+		return 0, err
 	}
 	s.m.hasSeeded = true
-	return nil
+	return position.LSN, nil
 }
 
 // Close implements primary.Seed.
@@ -241,5 +283,5 @@ func (s *seed) Close() error {
 		s.server.Kill()
 		<-s.server.exited
 	}
-	return os.RemoveAll(s.dir())
+	return errors.Join(os.RemoveAll(s.dir()), os.RemoveAll(s.sockets))
 }

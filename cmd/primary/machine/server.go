@@ -1,48 +1,37 @@
 package machine
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"io/fs"
 	"os"
 	"path/filepath"
 	"strings"
-	"sync/atomic"
 	"syscall"
 	"time"
 
 	"everpage/cmd/clone"
+	"everpage/cmd/mountserver"
 	"everpage/cmd/primary"
+	"everpage/pageapi"
 	"everpage/pageapi/overlay"
-	"everpage/wal/disk"
 	"everpage/wal/pg"
 )
 
-const (
-	quorumSetting = "synchronous_standby_names"
-	autoConf      = "postgresql.auto.conf"
-	// settingPoll is how soon an ALTER SYSTEM of that setting is reverted.
-	settingPoll = 100 * time.Millisecond
-	// clearTimeout bounds the wait for the children of a dead postmaster.
-	clearTimeout = time.Minute
-)
+// clearTimeout bounds the wait for the children of a dead postmaster.
+const clearTimeout = time.Minute
 
 // server implements primary.Server.
 type server struct {
 	*process
-	setting atomic.Pointer[string]
 	cleared chan struct{}
 }
-
-// Require implements primary.Server.
-func (s *server) Require(setting string) { s.setting.Store(&setting) }
 
 // Exited implements primary.Server.
 func (s *server) Exited() <-chan struct{} { return s.cleared }
 
 // Start implements primary.Machine.
-func (m *Machine) Start(ctx context.Context, id, setting string) (primary.Server, error) {
+func (m *Machine) Start(ctx context.Context, id string) (primary.Server, error) {
 	dir := m.dataDir(id)
 	control, err := overlay.ReadControl(clone.OverlayOf(dir))
 	if err != nil {
@@ -55,26 +44,50 @@ func (m *Machine) Start(ctx context.Context, id, setting string) (primary.Server
 	if err := m.mount(ctx, dir); err != nil {
 		return nil, errors.Join(err, m.dispose(ctx, dir))
 	}
-	if err := m.owner().Do(func() error { return admitClients(dir) }); err != nil {
+	if err := m.owner().Do(func() error { return m.admitClients(dir) }); err != nil {
 		return nil, err
 	}
-	if _, err := m.writeQuorum(dir, setting); err != nil {
+	arguments, err := m.keepWALLevel(bin, dir, control, m.arguments(dir))
+	if err != nil {
 		return nil, err
 	}
 	if err := m.link(dir); err != nil {
 		return nil, err
 	}
-	cmd := m.command(bin, "postgres", m.arguments(dir)...)
+	cmd := m.command(bin, "postgres", arguments...)
 	cmd.Stdout, cmd.Stderr = m.Output, m.Output
 	p, err := start(cmd)
 	if err != nil {
 		return nil, err
 	}
 	s := &server{process: p, cleared: make(chan struct{})}
-	s.Require(setting)
-	go m.keepQuorum(s, dir)
 	go m.clearAfter(s, dir)
 	return s, nil
+}
+
+// keepWALLevel returns the arguments of a server that does not run with wal_level = minimal, with which it would sync new relations
+// instead of logging them. It then keeps the level in its pg_control. Forcing one level would override a user's logical.
+func (m *Machine) keepWALLevel(bin, dir string, control pg.ControlFile, arguments []string) ([]string, error) {
+	const logical = 2 // WAL_LEVEL_LOGICAL
+	var configured strings.Builder
+	show := m.command(bin, "postgres", append([]string{"-C", "wal_level"}, arguments...)...)
+	show.Stdout = &configured
+	level := ""
+	if run(show, "") == nil && strings.TrimSpace(configured.String()) == "minimal" { // the server logs an invalid configuration itself
+		level = "replica"
+		if control.WALLevel == logical {
+			level = "logical"
+		}
+		m.Log.Warn("wal_level = minimal would keep changes from the nodes; the server keeps its previous level", "wal_level", level)
+		arguments = append(arguments, "-c", "wal_level="+level)
+	}
+	return arguments, mountserver.WriteOverriddenWALLevel(dir, level)
+}
+
+// DeliverWAL implements primary.Machine.
+func (m *Machine) DeliverWAL(ctx context.Context, pages *pageapi.Client, id string) error {
+	dir := m.dataDir(id)
+	return mountserver.DeliverWAL(ctx, clone.OverlayOf(dir), dir, pages, m.Log)
 }
 
 // mount makes a directory available, within the present limit if that is possible.
@@ -127,51 +140,6 @@ func (m *Machine) clearAfter(s *server, dir string) {
 	if err := m.home.KillServers(ctx, dir); err != nil { // they have their signal, and never run again
 		m.Log.Warn("processes of the server remain", "error", err)
 	}
-}
-
-// keepQuorum applies the required setting, and reverts any other, until the server exits.
-func (m *Machine) keepQuorum(s *server, dir string) {
-	tick := time.NewTicker(settingPoll)
-	defer tick.Stop()
-	failing := false
-	for {
-		select {
-		case <-s.exited:
-			return
-		case <-tick.C:
-		}
-		setting := *s.setting.Load()
-		changed, err := m.writeQuorum(dir, setting)
-		if changed {
-			m.Log.Info("setting "+quorumSetting+", which only this command may change", "value", setting)
-			s.signal(syscall.SIGHUP)
-		}
-		if err != nil && !failing && !s.hasExited() {
-			m.Log.Warn("could not set "+quorumSetting, "error", err)
-		}
-		failing = err != nil
-	}
-}
-
-// writeQuorum makes postgresql.auto.conf, which the server reads last, have a setting. An empty one changes nothing.
-func (m *Machine) writeQuorum(dir, setting string) (changed bool, _ error) {
-	if setting == "" {
-		return false, nil
-	}
-	path := filepath.Join(dir, autoConf)
-	err := m.owner().Do(func() error {
-		content, err := os.ReadFile(path)
-		if err != nil && !errors.Is(err, fs.ErrNotExist) {
-			return err
-		}
-		wanted := withSetting(content, quorumSetting, setting)
-		if bytes.Equal(wanted, content) {
-			return nil
-		}
-		changed = true
-		return disk.Replace(path, wanted)
-	})
-	return changed && err == nil, err
 }
 
 // withSetting returns a configuration file in which a setting has a value. That is the same file if it has that already.

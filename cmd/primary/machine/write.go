@@ -107,14 +107,17 @@ func (m *Machine) describeMount(dir string) clone.Restore {
 	return r
 }
 
+func (m *Machine) resolver(pages *pageapi.Client) *target.Resolver {
+	return &target.Resolver{Client: pages, Timeout: positionTimeout, Holder: "primary", Quiet: true, Messages: m.Output}
+}
+
 // Write implements primary.Machine.
 func (m *Machine) Write(ctx context.Context, t *takeover.TakeOver, mountID string, at pageapi.Position) error {
 	pages, dir := t.Admin, m.dataDir(t.ID)
 	if err := m.supervise(); err != nil {
 		return err
 	}
-	resolver := target.Resolver{Client: pages, Timeout: positionTimeout, Holder: "primary", Quiet: true, Messages: m.Output}
-	point, err := resolver.Resolve(ctx, target.Spec{LSN: at.LSN.String(), Branch: fmt.Sprint(at.Branch)})
+	point, err := m.resolver(pages).Resolve(ctx, target.Spec{LSN: at.LSN.String(), Branch: fmt.Sprint(at.Branch)})
 	if err != nil {
 		return err
 	}
@@ -135,9 +138,6 @@ func (m *Machine) Write(ctx context.Context, t *takeover.TakeOver, mountID strin
 		return err
 	}
 	takeover.CarryFreeSpace(ctx, pages, src, tree, !t.HasTarget)
-	if err := m.markHeld(); err != nil {
-		return err
-	}
 	if err := m.owner().Claim(fusefs.WALPoint(dir)); err != nil {
 		return err
 	}
@@ -146,15 +146,9 @@ func (m *Machine) Write(ctx context.Context, t *takeover.TakeOver, mountID strin
 	if _, err := m.mounts.MountRestore(ctx, pages, mount, src.Position().Branch, tree); err != nil {
 		return err
 	}
-	m.logDirectory(tree, legacy, m.hasSeeded && tree.Timeline == 2)
+	m.logDirectory(tree, legacy, m.hasSeeded)
+	m.hasSeeded = false
 	return nil
-}
-
-func (m *Machine) markHeld() error {
-	if m.HasHeldDatabase() {
-		return nil
-	}
-	return disk.Replace(m.path(heldFile), []byte("This directory has held a database, so --create makes no other one here.\n"))
 }
 
 // logDirectory omits the notes for the first directory of a new database, which has nothing to inherit.

@@ -26,6 +26,8 @@ type applicant struct {
 	*judgment
 	where string // the server and the role, for display
 	alone bool   // it was not chosen from several hosts
+
+	tenure string // see command.Attach
 }
 
 func (p applicant) server() stream.Server { return p.candidate.Server }

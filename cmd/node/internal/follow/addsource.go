@@ -5,7 +5,6 @@ import (
 	"context"
 	"crypto/rand"
 	"encoding/hex"
-	"slices"
 
 	"everpage/cluster"
 	"everpage/cluster/command"
@@ -75,18 +74,6 @@ func (a *Attacher) AddSource(ctx context.Context, name, conninfo string, kind pg
 func (a *Attacher) AddEmptySource(ctx context.Context, name string) error {
 	_, err := a.cluster.Propose(ctx, &command.AddSource{Name: name, ID: newSourceID(), Hosts: firstHosts(a.cluster, a.cluster.State(), "")})
 	return err
-}
-
-// RequireSystem fails unless a server has one of some system identifiers.
-func (a *Attacher) RequireSystem(ctx context.Context, conninfo string, systems []uint64) error {
-	server, where, err := a.identify(ctx, conninfo)
-	if err != nil {
-		return err
-	}
-	if !slices.Contains(systems, server.SystemID) {
-		return StateErrorf("%s is another server than the one that has advertised that address", where)
-	}
-	return nil
 }
 
 func newSourceID() string {

@@ -145,7 +145,8 @@ func (x *Archiver) run(ctx context.Context, st target, spool *wal.Spool) error {
 	defer x.hold.CompareAndSwap(hold, nil)
 	a, unregister := x.register(st, archive.Options{
 		Advance: func(ctx context.Context, end pg.LSN) error {
-			if st.TakeOver != "" { // the fenced primary may be silent, and its successor waits for the archive
+			// A fenced primary may be silent, and its successor waits for the archive. A sender learns the position with each heartbeat.
+			if st.TakeOver != "" || st.Sender != "" {
 				return nil
 			}
 			return hold.advance(ctx, holdPosition(spool.DurableWAL(), spool.SegmentSize(), spool.Durable(), end))

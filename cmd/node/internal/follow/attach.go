@@ -69,6 +69,20 @@ func (a *Attacher) Attach(ctx context.Context, conninfo string, kind pg.ServerKi
 	return p.outcome(), a.record(ctx, p, conninfo, kind, newHistory)
 }
 
+// AttachSeed attaches the new database of "everpage primary", while its creator has the primary lock with a tenure. It refuses a
+// server of another system than these, which may be listening at the creator's address.
+func (a *Attacher) AttachSeed(ctx context.Context, conninfo, tenure string, systems []uint64) error {
+	p, err := a.admission.examine(ctx, conninfo)
+	if err != nil {
+		return err
+	}
+	if !slices.Contains(systems, p.server().SystemID) {
+		return StateErrorf("another server than the new database is listening at %s", p.candidate.Address)
+	}
+	p.tenure = tenure
+	return a.record(ctx, p, conninfo, pg.KindPrimary, false)
+}
+
 // record is Attach for a server that has been examined.
 func (a *Attacher) record(ctx context.Context, p applicant, conninfo string, kind pg.ServerKind, newHistory bool) error {
 	server, where := p.server(), p.where
@@ -89,6 +103,7 @@ func (a *Attacher) record(ctx context.Context, p applicant, conninfo string, kin
 		return err
 	}
 	to := attachCommand(conninfo, where, kind, server, cmp.Or(a.cluster.Leader(), a.cluster.ID()), slots)
+	to.Replaces, to.Tenure = p.state.Follow.Sender, p.tenure
 	st := a.control.view()
 	step, err := planAttach(a.cluster.State(), st, p, conninfo, kind, newHistory)
 	if err != nil {
@@ -130,7 +145,7 @@ func (a *Attacher) resume(ctx context.Context, to command.Attach, p applicant) e
 	if st.Imported {
 		// The history continues after a detach, which dropped the slots, or on a promoted standby, which never had
 		// them. The receivers find out whether the server still has the intervening WAL.
-		st.Conninfo, st.Kind = to.Conninfo, to.Kind
+		st.Conninfo, st.Sender, st.Kind = to.Conninfo, "", to.Kind
 		if err := a.slots.ensureAll(ctx, st, to.Slots); err != nil {
 			return err
 		}
@@ -162,6 +177,10 @@ func planAttach(s *cluster.State, st target, p applicant, conninfo string, kind 
 		return step, err
 	}
 	switch {
+	case st.Sender != "" && !same:
+		return step, StateErrorf(`"everpage primary" runs this source, and %s is another server; to follow both, add --source with a new name`, where)
+	case st.Sender != "" && server.Timeline == st.Timeline:
+		return step, StateErrorf(`the server at %s is that of "everpage primary", or its standby, and the nodes get its WAL from its mount`, where)
 	case !same && st.Conninfo != "" && stream.WithoutPassword(st.Conninfo) != stream.WithoutPassword(conninfo):
 		return step, StateErrorf(`already attached to %s, and %s is another server; run "everpage detach" first, which keeps the existing history; `+
 			`to follow both servers, add --source with a new name`, st.Primary, where)
@@ -264,9 +283,10 @@ type Detached struct {
 
 // DetachOptions says when Detach refuses.
 type DetachOptions struct {
-	Force         bool // detach even if commits would then hang
-	AbandonMounts bool // detach even if mounts could no longer keep their limits
-	OnlyReplay    bool // fail unless a replay is attached
+	Force         bool   // detach even if commits would then hang
+	AbandonMounts bool   // detach even if mounts could no longer keep their limits
+	OnlyReplay    bool   // fail unless a replay is attached
+	Tenure        string // see command.Detach
 }
 
 // Detach stops following and drops the slots of all nodes on all servers. The history is kept.
@@ -282,19 +302,19 @@ func (a *Attacher) Detach(ctx context.Context, opt DetachOptions) (*Detached, er
 	if opt.OnlyReplay && (s.Follow.Conninfo == "" || s.Follow.Kind != pg.KindReplay) {
 		return nil, StateErrorf("no import is attached")
 	}
-	if s.Follow.Conninfo == "" && len(a.slots.keeper.Leftovers()) == 0 {
+	if !s.Follow.HasPrimary() && len(a.slots.keeper.Leftovers()) == 0 {
 		return nil, StateErrorf("no primary is attached")
 	}
-	if s.Follow.Conninfo != "" {
+	if s.Follow.HasPrimary() {
 		if err := fsm.RefuseDetach(s); err != nil && !opt.AbandonMounts && s.Follow.Kind != pg.KindReplay {
 			return nil, err
 		}
-		if !opt.Force {
+		if !opt.Force && s.Follow.Sender == "" {
 			if err := a.host.CheckStandbys(ctx, allNodes); err != nil {
 				return nil, fmt.Errorf("%w; remove the nodes from that setting first, or use --force", err)
 			}
 		}
-		if err := a.stopFollowing(ctx); err != nil {
+		if err := a.stopFollowing(ctx, opt.Tenure); err != nil {
 			return nil, err
 		}
 	}
@@ -318,7 +338,7 @@ func (a *Attacher) Detach(ctx context.Context, opt DetachOptions) (*Detached, er
 // stopFollowing pauses Run, flushes the page store and commits the detach. After an error, following resumes.
 // A replay is detached even if the disk is full, since its server is about to be removed. What could not be flushed is
 // in the spool, and tailKeeper ingests it after a restart.
-func (a *Attacher) stopFollowing(ctx context.Context) error {
+func (a *Attacher) stopFollowing(ctx context.Context, tenure string) error {
 	idle := a.control.setPaused(true)
 	defer a.control.setPaused(false)
 	select { // wait for the receiver to release the slot
@@ -329,7 +349,7 @@ func (a *Attacher) stopFollowing(ctx context.Context) error {
 	if err := a.store.Flush(); err != nil && (a.control.view().Kind != pg.KindReplay || !errors.Is(err, chunk.ErrFull)) {
 		return err
 	}
-	if _, err := a.cluster.Propose(ctx, &command.Detach{Slots: a.slots.keeper.Unrecorded(a.cluster.State())}); err != nil {
+	if _, err := a.cluster.Propose(ctx, &command.Detach{Slots: a.slots.keeper.Unrecorded(a.cluster.State()), Tenure: tenure}); err != nil {
 		return err
 	}
 	return a.control.refresh(a.cluster.State())

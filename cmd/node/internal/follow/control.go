@@ -89,7 +89,7 @@ func (c *control) beginRound() (_ roundKind, changed <-chan struct{}, idle chan<
 	switch {
 	case c.paused:
 		return roundPaused, c.changed, c.idle
-	case c.target.Conninfo == "":
+	case !c.target.hasPrimary():
 		c.using = c.target.Branch // otherwise every change of the cluster state would end the round
 		return roundDetached, c.changed, c.idle
 	}

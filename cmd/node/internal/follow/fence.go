@@ -11,13 +11,14 @@ import (
 	"everpage/cluster"
 	"everpage/cluster/command"
 	"everpage/cmd/node/internal/succession"
+	"everpage/wal"
 	"everpage/wal/pg"
 	"everpage/wal/retry"
 	"everpage/wal/stream"
 )
 
-// This file is a node's fence. Only the receiver of a feed acknowledges WAL, and one feed ends before the next begins. A
-// feed whose target has a pending take-over never runs its receiver, and looks for the successor instead.
+// This file is a node's fence. Only the receiver or the acceptor of a feed acknowledges WAL, and one feed ends before the next
+// begins. A feed whose target has a pending take-over runs neither, and awaits the successor instead.
 
 const (
 	// The hosts are probed for the successor at short intervals while it is likely to start, and later at long ones.
@@ -35,7 +36,12 @@ const (
 func PendingRemedy(s *cluster.State) string {
 	pending := s.TakeOvers.Pending
 	condition := "if it has a new address"
-	if s.Follow.Successor != "" {
+	switch {
+	case pending.SendsWAL:
+		return "see the log of " + pending.Holder + "; another copy takes over if its lock expires"
+	case s.Follow.Sender != "":
+		condition = "once it has a role for the nodes"
+	case s.Follow.Successor != "":
 		condition = "if the nodes cannot log in to it at " + s.Follow.Successor
 	}
 	return "start the server on " + pending.Holder + forSource(s, ", and "+condition+`, run "everpage attach CONNINFO"; `+
@@ -43,16 +49,13 @@ func PendingRemedy(s *cluster.State) string {
 }
 
 // awaitFence waits until this node will acknowledge no more WAL for as long as a take-over is pending, not even after a
-// restart without a quorum. It returns the end of main's WAL, which covers all that the node has acknowledged.
-func (f *Follower) awaitFence(ctx context.Context, takeOver string) (pg.LSN, error) {
+// restart without a quorum. It returns the fenced feed.
+func (f *Follower) awaitFence(ctx context.Context, takeOver string) (*feed, error) {
 	w, err := f.awaitFeed(ctx, func(st target) bool { return st.TakeOver == takeOver && st.Until == 0 })
 	if err != nil {
-		return 0, err
+		return nil, err
 	}
-	if err := f.cluster.SaveState(); err != nil {
-		return 0, err
-	}
-	return w.end(), nil
+	return w, f.cluster.SaveState()
 }
 
 // awaitFeed waits for a feed whose target satisfies a condition.
@@ -61,7 +64,7 @@ func (f *Follower) awaitFeed(ctx context.Context, wanted func(target) bool) (*fe
 		if w := f.feeding.Load(); w != nil && wanted(w.st) {
 			return w, nil
 		}
-		if err := retry.Sleep(ctx, 10*time.Millisecond); err != nil {
+		if err := retry.Sleep(ctx, 5*time.Millisecond); err != nil {
 			return nil, fmt.Errorf("the node has not opened the WAL of main: %w", err)
 		}
 	}
@@ -73,6 +76,10 @@ func (w *lineageWAL) end() pg.LSN { return positionsOf(w.store, w.st.Branch, w.s
 // awaitSuccessor probes each host separately, since the old primary's may not respond. The new lineage ends ctx.
 func (f *feed) awaitSuccessor(ctx context.Context) error {
 	f.status.set(stateWaiting, "the primary is fenced by take-over "+f.st.TakeOver)
+	if f.st.SuccessorSends || f.st.Conninfo == "" { // it introduces itself, or is attached
+		<-ctx.Done()
+		return context.Cause(ctx)
+	}
 	hosts, moved, err := f.successorHosts()
 	if err != nil {
 		return err
@@ -140,6 +147,23 @@ func (f *feed) followSuccessor(ctx context.Context, c stream.Candidate, moved co
 		return nil
 	}
 	if err := f.forkToCopy(ctx, j, moved, f.status); err != nil {
+		return err
+	}
+	return f.control.refresh(f.cluster.State())
+}
+
+// FollowSender moves main to the directory of the pending take-over, which has presented the history of its timeline.
+func (f *Follower) FollowSender(ctx context.Context, directory string, history wal.History) error {
+	s := f.cluster.State()
+	main, err := mainHistory(s)
+	if err != nil {
+		return err
+	}
+	j := &judgment{Descent: succession.Trace(main, history), state: s}
+	if j.TakeOver() != directory || j.Copy.To != history.Timeline {
+		return StateErrorf("timeline %d was not begun by take-over %s", history.Timeline, directory)
+	}
+	if err := f.forkToCopy(ctx, j, command.MovedServer{}, f.status); err != nil {
 		return err
 	}
 	return f.control.refresh(f.cluster.State())

@@ -9,6 +9,7 @@
 //	contactLog  what a take-over must know of a lost primary
 //	imports     base backups, and lineages copied from peers
 //	feed        streaming from the primary or a peer
+//	acceptor    in a feed: the WAL that the mount of "everpage primary" sends
 //	Promises    to clients, that WAL comes only from the feeder
 //	spools      the open spools, each a lineageWAL
 //	ingester    ingest into the page store
@@ -43,6 +44,7 @@ import (
 	"everpage/chunk"
 	"everpage/chunk/ingest"
 	"everpage/cluster"
+	"everpage/cmd/inquiry"
 	"everpage/cmd/node/internal/duty"
 	"everpage/cmd/node/internal/host"
 	"everpage/cmd/node/internal/peer"
@@ -165,9 +167,10 @@ func New(opt Options) (*Follower, error) {
 	}
 	f.Config = primaryconf.New(primaryconf.Options{
 		Cluster: e.cluster, Store: e.store, Connector: opt.Connector, Log: e.log, Duties: opt.Duties, Streaming: f.status.streaming,
+		Sender: inquiry.Remote(f.AskSender),
 		Primary: func() (primaryconf.Primary, bool) {
 			st := f.control.view()
-			ok := st.Conninfo != "" && st.Kind != pg.KindReplay && (st.Phase == following || st.Phase == reimporting)
+			ok := st.hasPrimary() && st.Kind != pg.KindReplay && (st.Phase == following || st.Phase == reimporting)
 			return primaryconf.Primary{Conninfo: st.Conninfo, Identity: st.identity(), Branch: st.Branch}, ok
 		},
 	})
@@ -184,7 +187,7 @@ func New(opt Options) (*Follower, error) {
 	if err := f.control.refresh(f.cluster.State()); err != nil { // an earlier release accepted this state
 		f.status.warn("could not apply the cluster state: " + err.Error())
 	}
-	if f.control.view().Conninfo != "" { // do not report "detached" while Run syncs the cluster state
+	if f.control.view().hasPrimary() { // do not report "detached" while Run syncs the cluster state
 		f.status.set(stateConnecting, "")
 	}
 	return f, nil
@@ -335,7 +338,7 @@ func (f *Follower) followLineage(ctx context.Context, st target, pending *pendin
 		}
 		pending = nil
 	}
-	w := &feed{lineageWAL: spooled, admission: f.admission, control: f.control, status: f.status, slots: f.Slots, host: f.Host, throttle: &f.throttle}
+	w := &feed{lineageWAL: spooled, admission: f.admission, control: f.control, status: f.status, slots: f.Slots, host: f.Host, config: f.Config, throttle: &f.throttle}
 	w.pace = spooled.newSlotPacer()
 	onState := func(s stream.Status) {
 		w.pace.watch.Forget()
@@ -349,9 +352,16 @@ func (f *Follower) followLineage(ctx context.Context, st target, pending *pendin
 	if err != nil {
 		return err
 	}
+	g, ctx := errgroup.WithContext(ctx)
+	if st.Sender != "" && st.Until == 0 {
+		w.acceptor, err = openAcceptor(ctx, f.opt.Data, st.Sender)
+		if err != nil {
+			return err
+		}
+		g.Go(func() error { return w.maintainMark(ctx) })
+	}
 	f.feeding.Store(w)
 	defer f.feeding.Store(nil)
-	g, ctx := errgroup.WithContext(ctx)
 	g.Go(func() error { return w.receiveOrFetch(ctx) })
 	g.Go(func() error { return f.ingester.run(ctx, spooled, pending, w.receiver.Notify) })
 	g.Go(func() error { return w.flushAndTrim(ctx, f.retainedWAL) })
@@ -359,7 +369,9 @@ func (f *Follower) followLineage(ctx context.Context, st target, pending *pendin
 	// A node may be stranded on an ancestor. Peers need the WAL that only it has of older lineages before it is refilled.
 	g.Go(func() error { return f.tails.run(ctx, st.Branch) })
 	if st.Until == 0 {
-		g.Go(func() error { return f.Config.Watch(ctx, w.receiver) })
+		g.Go(func() error { return f.Config.Watch(ctx, w.isStreaming) })
+	}
+	if st.Until == 0 && st.Sender == "" {
 		g.Go(func() error { return f.Slots.watch(ctx, st, w.receiver, f.Host.StreamsDirectly) })
 	}
 	return g.Wait()

@@ -218,6 +218,9 @@ func (f *Follower) ReadRecent(ctx context.Context, branch uint32, p []byte, at p
 
 // dropOwnSlot drops this node's slot, which would retain WAL indefinitely while the node streams from peers.
 func (f *feed) dropOwnSlot(ctx context.Context) {
+	if f.st.Sender != "" {
+		return
+	}
 	subject := "drop the unneeded slot " + f.st.Slot
 	defer f.opt.Duties.Forget(duty.Maintain, subject)
 	for {

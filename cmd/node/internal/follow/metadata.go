@@ -88,7 +88,7 @@ func (m *imports) copyOtherLineages(ctx context.Context) {
 			// Following forks main's ancestry and replays its WAL. A node that serves shards also forks it while
 			// detached, because it may have their only copy.
 			ofMain := slices.ContainsFunc(s.Line(s.Main), func(x *fsm.Branch) bool { return x.Number == b.Number })
-			replayed := ofMain && (s.Follow.Conninfo != "" || (b.Parent != 0 && fsm.Serves(s.Map, m.cluster.ID())))
+			replayed := ofMain && (s.Follow.HasPrimary() || (b.Parent != 0 && fsm.Serves(s.Map, m.cluster.ID())))
 			if replayed || (b.Parent != 0 && m.applied(b.Parent) < b.Fork) {
 				continue
 			}

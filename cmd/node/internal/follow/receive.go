@@ -12,6 +12,7 @@ import (
 	"everpage/cluster/command"
 	"everpage/cluster/fsm"
 	"everpage/cmd/node/internal/host"
+	"everpage/cmd/node/internal/primaryconf"
 	"everpage/cmd/node/internal/survey"
 	"everpage/wal"
 	"everpage/wal/retry"
@@ -30,7 +31,9 @@ const exchangeSoon = 10 * time.Millisecond
 // feed receives the WAL of one lineage into its spool.
 type feed struct {
 	*lineageWAL
-	receiver  *stream.Receiver
+	receiver  *stream.Receiver // never runs if the target has a Sender
+	acceptor  *acceptor        // nil unless it has one, and the lineage is main
+	config    *primaryconf.Config
 	pace      slotPacer // of receiver
 	admission *admission
 	control   *control
@@ -41,6 +44,11 @@ type feed struct {
 
 	restoring   restoreState
 	gapSearches int // so far; only the receiving goroutine uses it
+}
+
+// isStreaming reports whether the node is connected to the primary, or to its mount.
+func (f *feed) isStreaming() bool {
+	return f.acceptor.progress() != nil || f.receiver.Status().State == stream.Streaming
 }
 
 // receiveOrFetch fills the spool from the primary, or from a peer if enough nodes already stream from the primary.
@@ -69,6 +77,9 @@ func (f *feed) receiveOrFetch(ctx context.Context) error {
 		return context.Cause(ctx)
 	})
 	g.Go(func() error { return f.exchange(ctx) })
+	if f.st.Sender != "" { // the nodes have acknowledged all that the server has removed, so there is no gap
+		return g.Wait()
+	}
 	g.Go(func() error { return f.watchPeerGaps(ctx) })
 	if f.opt.RestoreCommand != "" {
 		g.Go(func() error { return f.restoreForPeers(ctx) })
@@ -122,12 +133,14 @@ func (f *feed) receiveDirectly(ctx context.Context) error {
 func (f *feed) exchange(ctx context.Context) error {
 	began := time.Now()
 	for retry.Sleep(ctx, exchangePause(f.st, time.Since(began))) == nil {
-		streaming := f.receiver.Status().State == stream.Streaming && !f.behindSuccessor()
-		fenced := f.st.TakeOver != ""
-		if !fenced && (streaming || !f.usesPrimary() || f.spool.Written() == 0) {
+		if !f.needsExchange() {
 			continue
 		}
+		before := f.spool.Durable()
 		err := f.fill(ctx)
+		if f.spool.Durable() == before && f.lacksRemovedWAL(time.Since(began)) {
+			f.tryArchive(ctx)
+		}
 		if _, ok := errors.AsType[*wal.DivergedError](err); ok {
 			f.status.warn("this node's WAL differs from another node's: " + err.Error())
 		}
@@ -138,10 +151,33 @@ func (f *feed) exchange(ctx context.Context) error {
 	return context.Cause(ctx)
 }
 
+func (f *feed) needsExchange() bool {
+	switch {
+	case f.st.TakeOver != "":
+		return true
+	case !f.usesPrimary():
+		return false
+	case f.st.Sender != "":
+		progress := f.acceptor.progress()
+		return progress == nil || progress.Lacking
+	}
+	streaming := f.receiver.Status().State == stream.Streaming && !f.behindSuccessor()
+	return !streaming && f.spool.Written() != 0
+}
+
+// lacksRemovedWAL reports whether a feed of some age needs WAL that no sender has. Its peers had time to open their spools.
+func (f *feed) lacksRemovedWAL(age time.Duration) bool {
+	if progress := f.acceptor.progress(); progress != nil {
+		return progress.Lacking
+	}
+	return f.st.Sender != "" && f.st.Until != 0 && age > 2*exchangeEvery
+}
+
 // exchangePause returns the time until the next exchange in a feed of some age. A successor waits for the WAL of a fenced
 // node, so that asks at once, and again soon because its peers are reopening their spools too.
 func exchangePause(st target, age time.Duration) time.Duration {
-	if st.TakeOver != "" && age < 2*exchangeEvery {
+	isAwaited := st.TakeOver != "" || (st.Sender != "" && st.Until != 0)
+	if isAwaited && age < 2*exchangeEvery {
 		return exchangeSoon + age/2
 	}
 	return retry.UntilTick(exchangeEvery)
@@ -161,6 +197,13 @@ const refusedWait = 5 * time.Second
 // receive streams until ctx ends, the spool fails or the lineage must be recreated. A server that is rejected or has
 // left the timeline does not stop ingest. It is retried slowly, because its address may return to the correct server.
 func (f *feed) receive(ctx context.Context) error {
+	switch {
+	case f.acceptor != nil:
+		return f.reportSender(ctx)
+	case f.st.Sender != "": // the rest of an old timeline comes from the peers
+		<-ctx.Done()
+		return context.Cause(ctx)
+	}
 	for {
 		err := f.receiver.Run(ctx)
 		var end *stream.EndOfTimeline

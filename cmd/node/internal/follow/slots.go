@@ -47,8 +47,21 @@ func (s *Slots) all() ([]string, error) {
 // Known lists the slots that the source may have on any server.
 func (s *Slots) Known() []string { return s.keeper.Known(s.cluster.State()) }
 
+// ForgetLeftovers gives up the slots that are still to be dropped, because their servers no longer exist.
+func (s *Slots) ForgetLeftovers(ctx context.Context) error {
+	for _, l := range s.keeper.Leftovers() {
+		if _, err := slotkeeper.Forget(ctx, s.cluster, l.Address); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
 // ensure creates st.Slot and the hold slot if they are missing. WAL may have been removed while they were.
 func (s *Slots) ensure(ctx context.Context, st target) error {
+	if st.Sender != "" {
+		return nil
+	}
 	return s.keeper.Ensure(ctx, st.Conninfo, st.identity(), st.Slot)
 }
 
@@ -100,7 +113,7 @@ func DropSlot(ctx context.Context, via stream.Connector, l fsm.LeftSlot, id stre
 // warnings lists the slots that remain after a recovery or a detach. Others are reported once dropping them fails.
 func (s *Slots) warnings(grace time.Duration) (list []string) {
 	state := s.cluster.State()
-	if state.Follow.Conninfo == "" {
+	if !state.Follow.HasPrimary() {
 		for _, l := range s.keeper.Leftovers() {
 			list = append(list, fmt.Sprintf(`replication slot %s still retains WAL on %s; run "everpage detach", or drop it there: %s`,
 				strings.Join(l.Slots, ", "), l.Address, stream.DropSlotSQL(l.Slots...)))

@@ -94,7 +94,7 @@ type Status struct {
 	Major            pg.Major
 	SystemIdentifier uint64
 	Timeline         pg.TimelineID
-	Slot             string
+	Slot             string // empty if the primary's mount sends the WAL
 
 	PrimaryEnd pg.LSN // last reported end of the primary's WAL; 0 while another node feeds this one
 	Received   pg.LSN
@@ -115,6 +115,9 @@ type Status struct {
 func (f *Follower) Status() Status {
 	s, st := f.status.get(), f.control.view()
 	s.Primary, s.Major, s.SystemIdentifier, s.Timeline, s.Slot = st.Primary, st.Major, st.SystemIdentifier, st.Timeline, st.Slot
+	if st.Sender != "" {
+		s.Slot = ""
+	}
 	s.Kind, s.Records, s.Rate = st.Kind, f.ingester.records.Load(), f.ingester.rate.perSecond()
 	s.Warnings = slices.Concat(s.Warnings, f.Host.Warnings(f.cluster.State()), f.Slots.warnings(f.opt.SlotGrace))
 	branch := st.Branch
@@ -138,6 +141,9 @@ func (f *Follower) Status() Status {
 		s.Received, s.Durable = w.spool.Written(), w.spool.Durable()
 		if s.Feeder == "" { // otherwise the report dates from when the node had a slot
 			s.PrimaryEnd = w.receiver.Status().ServerEnd
+		}
+		if progress := w.acceptor.progress(); progress != nil && s.Feeder == "" {
+			s.PrimaryEnd = max(progress.End, s.Received)
 		}
 		if s.State == StateStopped {
 			s.Remedy = f.remedyFor(w.receiver.Status().Err)

@@ -12,7 +12,6 @@ import (
 	"everpage/cmd/node/internal/survey"
 	"everpage/wal/pg"
 	"everpage/wal/retry"
-	"everpage/wal/stream"
 )
 
 // This file finds stranded lineages: a peer has more of them, but the WAL that this node needs next is gone. That
@@ -132,7 +131,8 @@ func (f *Follower) unfedSpools() (list []*lineageWAL) {
 	var fed uint32
 	if w := f.feeding.Load(); w != nil {
 		inGap, mayRestore := f.Gap()
-		streaming := f.Host.StreamsDirectly() && w.receiver.Status().State == stream.Streaming
+		progress := w.acceptor.progress()
+		streaming := f.Host.StreamsDirectly() && w.isStreaming() && (progress == nil || !progress.Lacking)
 		if streaming || (inGap && mayRestore) {
 			fed = w.st.Branch
 		}

@@ -159,7 +159,7 @@ func (k *tailKeeper) duringBaseBackup(ctx context.Context, st target) (stop func
 func (k *tailKeeper) forkDetached(ctx context.Context, st target) error {
 	s := k.cluster.State()
 	_, here := k.store.Progress(st.Branch)
-	detached := s.Follow.Conninfo == "" && fsm.Serves(s.Map, k.cluster.ID())
+	detached := !s.Follow.HasPrimary() && fsm.Serves(s.Map, k.cluster.ID())
 	superseded := s.Beginning() && len(s.Owned(k.cluster.ID())) > 0 // the holders of the old history are joining then
 	if here || st.Parent == 0 || (!detached && !superseded) {
 		return nil

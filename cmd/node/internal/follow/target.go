@@ -51,8 +51,9 @@ func (p phase) addsHistory() bool { return p == awaitingNext || p == importingNe
 type target struct {
 	Node string
 
-	// The primary. Conninfo is empty while none is attached.
+	// The primary, as in fsm.Follow.
 	Conninfo         string
+	Sender           string
 	Kind             pg.ServerKind
 	Slot             string // this node's slot
 	Primary          string // address and user, for messages
@@ -64,6 +65,7 @@ type target struct {
 	Phase            phase
 	TakeOver         string // ID of the pending take-over, which fences the primary
 	TakeOverEpoch    uint64
+	SuccessorSends   bool   // its successor introduces itself, and is not looked for
 	Successor        string // the address that it has advertised, if any
 
 	// The lineage, which is main unless the target comes from target.of or imports.adopt.
@@ -89,6 +91,7 @@ func targetOf(opt *Options, id string, s *cluster.State) (target, error) {
 		Node: opt.Node, Conninfo: f.Conninfo, Primary: f.Primary, Major: f.Major, SystemIdentifier: f.SystemIdentifier, WALSegmentSize: f.WALSegmentSize,
 		Kind: f.Kind, Importer: f.Importer, Phase: phaseOf(s, id), Several: f.Several, Known: s.BranchesAnd(nil),
 		TakeOver: s.TakeOvers.Pending.ID, TakeOverEpoch: s.TakeOvers.Epoch, Successor: f.Successor,
+		Sender: f.Sender, SuccessorSends: s.TakeOvers.Pending.SendsWAL,
 	}
 	var err error
 	if st.Slot, err = stream.NodeSlot(opt.SlotOwner, opt.Node); err != nil {
@@ -105,6 +108,8 @@ func targetOf(opt *Options, id string, s *cluster.State) (target, error) {
 	}
 	return st, err
 }
+
+func (s target) hasPrimary() bool { return s.Conninfo != "" || s.Sender != "" }
 
 // identity returns the system identifier and timeline that the primary must have.
 func (s target) identity() stream.ServerIdentity {
@@ -139,13 +144,13 @@ func HistoryOf(b *fsm.Branch) (wal.History, error) {
 func (s target) needsRestart(next target, using uint32) bool {
 	gone := func(branch uint32) bool { return !slices.Contains(next.Known, branch) }
 	switch {
-	case s.TakeOverEpoch != next.TakeOverEpoch:
+	case s.TakeOverEpoch != next.TakeOverEpoch, s.Sender != next.Sender:
 		return true
 	case slices.ContainsFunc(s.Known, gone) && !next.Phase.imports(): // the next round drops deleted lineages
 		return true
 	case s.Conninfo != next.Conninfo || s.Kind != next.Kind || s.Slot != next.Slot || s.SystemIdentifier != next.SystemIdentifier || s.Major != next.Major:
 		return true
-	case next.Conninfo == "" && (s.Imported != next.Imported || !slices.Equal(s.Known, next.Known)):
+	case !next.hasPrimary() && (s.Imported != next.Imported || !slices.Equal(s.Known, next.Known)):
 		// The set of tails has changed.
 		return true
 	case next.Phase.imports(), next.Phase == awaitingFirst: // an import creates its own lineage

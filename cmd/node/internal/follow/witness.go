@@ -10,7 +10,7 @@ import (
 	"everpage/cluster/fsm"
 	"everpage/cmd/node/internal/succession"
 	"everpage/cmd/node/internal/syncrep"
-	"everpage/wal/pg"
+	"everpage/wal/retry"
 	"everpage/wal/stream"
 )
 
@@ -26,7 +26,7 @@ func (f *Follower) Witness(ctx context.Context, takeOver string) (succession.Rep
 	if takeOver == "" {
 		err = f.inquire(ctx, &r)
 	} else {
-		r.End, err = f.awaitFence(ctx, takeOver)
+		err = f.vote(ctx, takeOver, &r)
 	}
 	if err != nil {
 		return r, err
@@ -35,9 +35,31 @@ func (f *Follower) Witness(ctx context.Context, takeOver string) (succession.Rep
 	return r, nil
 }
 
+// refillWait is how long a fenced node that has lost WAL waits to get it from the others.
+const refillWait = time.Second
+
+// vote fills in the end of main's WAL, once a take-over has fenced the node. Unless the node abstains, that covers all that it
+// has acknowledged.
+func (f *Follower) vote(ctx context.Context, takeOver string, r *succession.Report) error {
+	w, err := f.awaitFence(ctx, takeOver)
+	if err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, refillWait)
+	defer cancel()
+	for w.checkComplete() != nil && !r.Abstains {
+		r.Abstains = retry.Sleep(ctx, exchangeSoon) != nil
+	}
+	r.End = w.end()
+	return nil
+}
+
 // inquire fills in what the node and the attached hosts show now.
 func (f *Follower) inquire(ctx context.Context, r *succession.Report) error {
 	s := f.cluster.State()
+	if s.Follow.Sender != "" {
+		return f.inquireOfSender(ctx, s, r)
+	}
 	if s.Follow.Conninfo == "" {
 		return nil
 	}
@@ -67,6 +89,17 @@ func (f *Follower) inquire(ctx context.Context, r *succession.Report) error {
 	if w.receiver.Status().Received.After(began) { // it may be too busy for a new connection
 		r.PrimaryAnswers = true
 	}
+	return nil
+}
+
+func (f *Follower) inquireOfSender(ctx context.Context, s *cluster.State, r *succession.Report) error {
+	w, err := f.awaitFeed(ctx, func(st target) bool { return st.Branch == s.Main })
+	if err != nil {
+		return err
+	}
+	r.Abstains = w.checkComplete() != nil
+	r.End = w.end()
+	r.PrimaryAnswers = w.isStreaming()
 	return nil
 }
 
@@ -101,20 +134,4 @@ func (f *Follower) inquireAt(ctx context.Context, s *cluster.State, host stream.
 	}
 	found.Standbys = syncrep.Names(activity.Standbys)
 	return found
-}
-
-// ProbeSetting returns the synchronous_standby_names of main's primary, and the end of its flushed WAL.
-func (f *Follower) ProbeSetting(ctx context.Context) (setting string, position pg.LSN, _ error) {
-	s := f.cluster.State()
-	hosts, err := stream.Hosts(s.Follow.Conninfo)
-	if err != nil {
-		return "", 0, err
-	}
-	for _, host := range hosts {
-		c, err := f.admission.probe(ctx, host)
-		if err == nil && !c.Server.InRecovery && continuesSystem(s, c.Server) && c.Server.Timeline == s.FollowedTimeline() {
-			return c.Server.SynchronousNames, c.Server.Position, nil
-		}
-	}
-	return "", 0, errors.New("the primary does not answer")
 }

@@ -131,6 +131,9 @@ func (h *Host) leave(ctx context.Context, s *cluster.State) (err error) {
 			return err
 		}
 	}
+	if fsm.IsInQuorum(s, h.Cluster.ID()) {
+		return errors.New(`it is in the quorum of "everpage primary", which changes only while that runs`)
+	}
 	if h.needed.Load() {
 		return errors.New("the primary's commits need it as a synchronous standby")
 	}

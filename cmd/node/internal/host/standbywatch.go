@@ -179,6 +179,8 @@ func (h *Host) Chosen(s *cluster.State, id string) bool {
 func (h *Host) ChosenAmong(s *cluster.State, id string, alive func(id string) bool) bool {
 	standbys := h.standbys(s)
 	switch n := s.Node(id); {
+	case n != nil && s.Follow.Sender != "": // until a recovered cluster has a quorum, all hosts get the WAL
+		return len(s.Primary.Quorum) == 0 || s.Primary.Quorum.Has(id)
 	case n == nil, fsm.Retired(s, id):
 		return false
 	case standbys.Any > 0 && s.Source.ID != "", standbys.Lists(n.Name), s.Follow.Importer == id:
@@ -198,5 +200,8 @@ func (h *Host) ChosenAmong(s *cluster.State, id string, alive func(id string) bo
 // checks a gap.
 func (h *Host) StreamsDirectly() bool {
 	s, id := h.Cluster.State(), h.Cluster.ID()
+	if s.Follow.Sender != "" {
+		return h.Chosen(s, id)
+	}
 	return h.Chosen(s, id) || h.needed.Load() || h.ChecksGap.Load() && !fsm.Retired(s, id)
 }

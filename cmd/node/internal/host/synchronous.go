@@ -35,6 +35,9 @@ var errSettingUnknown = errors.New("could not read synchronous_standby_names")
 // HangError if not, and errSettingUnknown if the primary does not respond.
 func (h *Host) checkStandbys(ctx context.Context, c *cluster.Cluster, leaves func(fsm.Node) bool) error {
 	s := c.State()
+	if s.Follow.Sender != "" {
+		return checkQuorum(c, leaves)
+	}
 	if s.Follow.Conninfo == "" {
 		return nil
 	}
@@ -76,6 +79,25 @@ func (h *Host) checkStandbys(ctx context.Context, c *cluster.Cluster, leaves fun
 	if syncrep.Parse(activity.SynchronousNames).Needs(leaving, staying) {
 		return hangErrorf("commits on %s wait for Everpage nodes (synchronous_standby_names = '%s') and would hang",
 			s.Follow.Primary, activity.SynchronousNames)
+	}
+	return nil
+}
+
+// checkQuorum is checkStandbys for a primary whose mount sends the WAL. A node that is down makes no difference.
+func checkQuorum(c *cluster.Cluster, leaves func(fsm.Node) bool) error {
+	s := c.State()
+	var leaving, staying int
+	for _, n := range s.Nodes {
+		switch alive, _ := c.Alive(n.ID); {
+		case !alive || !s.Primary.Quorum.Has(n.ID):
+		case leaves(n):
+			leaving++
+		default:
+			staying++
+		}
+	}
+	if leaving > 0 && staying < s.Primary.Quorum.Majority() {
+		return hangErrorf(`commits of "everpage primary" on %s wait for %s, and would hang`, s.Follow.Primary, s.Primary.Quorum)
 	}
 	return nil
 }

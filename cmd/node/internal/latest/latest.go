@@ -16,6 +16,7 @@ import (
 
 	"everpage/chunk"
 	"everpage/cluster/fsm"
+	"everpage/cmd/inquiry"
 	"everpage/wal"
 	"everpage/wal/heap"
 	"everpage/wal/pg"
@@ -52,6 +53,7 @@ type RecordEnd func(branch uint32, lsn pg.LSN) pg.LSN
 type Waiter struct {
 	store     *chunk.Store
 	connector stream.Connector
+	sender    inquiry.Server // the mount of "everpage primary"
 	state     func() *fsm.State
 	recordEnd RecordEnd
 	log       *slog.Logger
@@ -61,8 +63,8 @@ type Waiter struct {
 }
 
 // New returns a Waiter. It connects to the primary only for the duration of a question.
-func New(connector stream.Connector, store *chunk.Store, state func() *fsm.State, recordEnd RecordEnd, log *slog.Logger) *Waiter {
-	return &Waiter{store: store, connector: connector, state: state, recordEnd: recordEnd, log: log, sessions: make(chan struct{}, maxSessions)}
+func New(connector stream.Connector, sender inquiry.Server, store *chunk.Store, state func() *fsm.State, recordEnd RecordEnd, log *slog.Logger) *Waiter {
+	return &Waiter{store: store, connector: connector, sender: sender, state: state, recordEnd: recordEnd, log: log, sessions: make(chan struct{}, maxSessions)}
 }
 
 // Wait returns nil once main has every commit that returned before the call. An error says why it may not have them.
@@ -85,15 +87,25 @@ func (w *Waiter) Wait(ctx context.Context) error {
 
 // WaitUnlessLost is Wait for a caller who is replacing the primary, and should not be held up by its silence.
 func (w *Waiter) WaitUnlessLost(ctx context.Context) error {
-	if f := w.state().Follow; f.Conninfo != "" && f.Kind != pg.KindReplay {
+	if f := w.state().Follow; f.HasPrimary() && f.Kind != pg.KindReplay {
 		probing, cancel := context.WithTimeout(ctx, lostTimeout)
 		defer cancel()
-		if err := w.ask(probing, func(context.Context, *stream.Conn) error { return nil }, stream.SQL, stream.Replication); err != nil {
+		if err := w.probe(probing); err != nil {
 			w.lost.Store(new(time.Now()))
 			return err
 		}
 	}
 	return w.Wait(ctx)
+}
+
+func (w *Waiter) probe(ctx context.Context) error {
+	if w.state().Follow.Sender == "" {
+		return w.ask(ctx, func(context.Context, *stream.Conn) error { return nil }, stream.SQL, stream.Replication)
+	}
+	return w.askPrimary(ctx, func(ctx context.Context, server inquiry.Server) error {
+		_, err := server.WALEnd(ctx)
+		return err
+	})
 }
 
 // SeemsLost reports whether WaitUnlessLost has just found no primary.
@@ -125,14 +137,14 @@ func (w *Waiter) awaitPrimary(ctx context.Context) error {
 func (w *Waiter) awaitFlushed(ctx context.Context) (p stream.WALEnd, err error) {
 	s := w.state()
 	switch {
-	case s.Follow.Conninfo == "":
+	case !s.Follow.HasPrimary():
 		return p, errDetached
 	case s.Beginning():
 		return p, errNewHistory
 	}
 	before, _ := w.store.Progress(s.Main)
-	err = w.ask(ctx, func(ctx context.Context, c *stream.Conn) (err error) {
-		p, err = stream.ReadWALEnd(ctx, c, identityOf(s))
+	err = w.askPrimary(ctx, func(ctx context.Context, server inquiry.Server) (err error) {
+		p, err = server.WALEnd(ctx)
 		return err
 	}, stream.SQL, stream.Replication)
 	if err != nil {
@@ -167,8 +179,8 @@ func (w *Waiter) awaitTransactions(ctx context.Context, p stream.WALEnd) error {
 	if err != nil || len(xids) == 0 {
 		return err
 	}
-	err = w.ask(ctx, func(ctx context.Context, c *stream.Conn) (err error) {
-		xids, err = stream.Committed(ctx, c, xids)
+	err = w.askPrimary(ctx, func(ctx context.Context, server inquiry.Server) (err error) {
+		xids, err = server.Committed(ctx, xids)
 		return err
 	}, stream.SQL)
 	for err == nil && len(xids) > 0 {
@@ -224,8 +236,44 @@ func (w *Waiter) hasInserted(p stream.WALEnd) bool {
 	return p.Inserted != 0 && lsn >= p.Inserted
 }
 
+// askPrimary asks the primary's mount if that sends the WAL, and otherwise calls ask.
+func (w *Waiter) askPrimary(ctx context.Context, question func(context.Context, inquiry.Server) error, modes ...stream.Mode) error {
+	s := w.state()
+	if s.Follow.Sender == "" {
+		return w.ask(ctx, func(ctx context.Context, c *stream.Conn) error {
+			return question(ctx, inquiry.Session{Conn: c, Identity: identityOf(s)})
+		}, modes...)
+	}
+	return w.inTurn(ctx, func(ctx context.Context) error {
+		if err := question(ctx, w.sender); err != nil {
+			w.log.Debug("could not ask the primary's mount for its latest commit", "error", err)
+			return errNoAnswer
+		}
+		return nil
+	})
+}
+
 // ask calls question with a new connection of each mode in turn, until it succeeds.
 func (w *Waiter) ask(ctx context.Context, question func(context.Context, *stream.Conn) error, modes ...stream.Mode) error {
+	return w.inTurn(ctx, func(ctx context.Context) error {
+		s := w.state()
+		for _, mode := range modes {
+			c, err := w.connector.ConnectOne(ctx, s.Follow.Conninfo, mode, "everpage position", identityOf(s))
+			if err == nil {
+				err = question(ctx, c)
+				c.Close()
+			}
+			if err == nil {
+				return nil
+			}
+			w.log.Debug("could not ask the primary for its latest commit", "error", err)
+		}
+		return errNoAnswer
+	})
+}
+
+// inTurn limits the number and the duration of the sessions on the primary.
+func (w *Waiter) inTurn(ctx context.Context, session func(context.Context) error) error {
 	ctx, cancel := context.WithTimeout(ctx, askTimeout)
 	defer cancel()
 	select {
@@ -234,19 +282,7 @@ func (w *Waiter) ask(ctx context.Context, question func(context.Context, *stream
 	case <-ctx.Done():
 		return errNoAnswer
 	}
-	s := w.state()
-	for _, mode := range modes {
-		c, err := w.connector.ConnectOne(ctx, s.Follow.Conninfo, mode, "everpage position", identityOf(s))
-		if err == nil {
-			err = question(ctx, c)
-			c.Close()
-		}
-		if err == nil {
-			return nil
-		}
-		w.log.Debug("could not ask the primary for its latest commit", "error", err)
-	}
-	return errNoAnswer
+	return session(ctx)
 }
 
 func identityOf(s *fsm.State) stream.ServerIdentity {

@@ -111,7 +111,7 @@ func (k *Keeper) Accept(ctx context.Context, name string, epoch uint64, receive 
 			return err
 		case <-changed:
 		case <-due:
-			before, marked := spool.Durable(), l.mark.get()
+			before, marked := spool.Durable(), l.mark.Get()
 			ack.Synced = max(spool.Written(), first)
 			if ack.Durable, err = l.syncAndMark(spool); err != nil {
 				return recorded(err)
@@ -131,7 +131,7 @@ func (l *epochLog) syncAndMark(spool *wal.Spool) (pg.LSN, error) {
 	if err != nil {
 		return 0, err
 	}
-	return durable, l.mark.raise(durable)
+	return durable, l.mark.Raise(durable)
 }
 
 // awaitPrerequisite waits briefly until this node has the epochs that precede e.

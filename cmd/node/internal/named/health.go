@@ -13,6 +13,7 @@ import (
 	"everpage/cluster"
 	"everpage/cluster/command"
 	"everpage/cmd/node/internal/duty"
+	"everpage/wal/disk"
 	"everpage/wal/pg"
 )
 
@@ -130,7 +131,7 @@ func RecordUnrecovered(dir, name string, reason error) error {
 	if err := command.CheckBranchName(name); err != nil {
 		return err
 	}
-	return createFile(filepath.Join(dir, unrecoveredDir, name), []byte(reason.Error()))
+	return disk.Create(filepath.Join(dir, unrecoveredDir, name), []byte(reason.Error()))
 }
 
 // unrecovered returns the notes of RecordUnrecovered by name, and deletes those of branches that exist.

@@ -12,6 +12,7 @@ import (
 
 	"everpage/chunk"
 	"everpage/cmd/internal/branchquorum"
+	"everpage/cmd/node/internal/ackmark"
 	"everpage/wal"
 	"everpage/wal/disk"
 	"everpage/wal/pg"
@@ -30,7 +31,7 @@ type epochLog struct {
 	begin   pg.LSN // start of the epoch's WAL: the segment after its base
 	options wal.SpoolOptions
 	stored  func() pg.LSN // returns the LSN up to which the branch's page versions are durable
-	mark    *ackMark
+	mark    *ackmark.Mark
 
 	opening sync.Mutex // guards spool and closed
 	spool   *wal.Spool // nil until it is needed
@@ -84,7 +85,7 @@ func (k *Keeper) log(branch uint32, epoch uint64) (*epochLog, error) {
 	if err := os.MkdirAll(dir, 0o700); err != nil { // sweep finds a log by its directory
 		return nil, err
 	}
-	mark, err := readMark(filepath.Join(k.opt.Dir, marksDir, logName(branch, epoch)))
+	mark, err := ackmark.Read(filepath.Join(k.opt.Dir, marksDir, logName(branch, epoch)))
 	if err != nil {
 		return nil, err
 	}
@@ -133,7 +134,7 @@ func (l *epochLog) open() (spool *wal.Spool, next pg.LSN, err error) {
 
 // recoverSpool opens the spool. If it is damaged, it keeps the intact prefix, so that the rest can be received again.
 func (l *epochLog) recoverSpool(stored pg.LSN) (*wal.Spool, error) {
-	o, acknowledged := l.options, l.mark.get()
+	o, acknowledged := l.options, l.mark.Get()
 	if l.begin < stored && stored < acknowledged { // corruption in ingested WAL must not discard later WAL
 		o.From, o.AtLeast = stored, acknowledged
 		if spool, err := wal.OpenSpool(o); err == nil {
@@ -189,7 +190,7 @@ func (l *epochLog) sync(spool *wal.Spool) (pg.LSN, error) {
 
 // vote returns the end of the epoch's last record on this node; 0 if there is none. It fails if the node must abstain.
 func (l *epochLog) vote() (pg.LSN, error) {
-	acknowledged := l.mark.get() // before the spool's end, since both may be advancing
+	acknowledged := l.mark.Get() // before the spool's end, since both may be advancing
 	spool, _, err := l.open()
 	if err != nil {
 		return 0, err
@@ -197,8 +198,8 @@ func (l *epochLog) vote() (pg.LSN, error) {
 	switch durable, err := l.sync(spool); {
 	case err != nil || branchquorum.MayVote(durable, acknowledged):
 		return durable, err
-	case acknowledged == unknownMark:
-		return 0, fmt.Errorf("cannot tell whether the spool is complete: %s is corrupt", l.mark.path)
+	case acknowledged == ackmark.Unknown:
+		return 0, fmt.Errorf("cannot tell whether the spool is complete: %s is corrupt", l.mark.Path())
 	default:
 		return 0, fmt.Errorf("the spool in %s is damaged: it ends at %s, but this node has acknowledged WAL up to %s",
 			l.options.Dir, max(durable, l.begin), acknowledged)

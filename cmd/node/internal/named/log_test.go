@@ -5,6 +5,7 @@ import (
 	"path/filepath"
 	"testing"
 
+	"everpage/cmd/node/internal/ackmark"
 	"everpage/wal"
 	"everpage/wal/pg"
 	"everpage/wal/waltest"
@@ -62,7 +63,7 @@ func TestVoteAfterDamage(t *testing.T) {
 			}
 			dir, stored, o := t.TempDir(), pg.LSN(0), w.Options()
 			start := func() *epochLog {
-				mark, err := readMark(filepath.Join(dir, marksDir, "epoch"))
+				mark, err := ackmark.Read(filepath.Join(dir, marksDir, "epoch"))
 				must(err)
 				return &epochLog{begin: w.Base(), mark: mark, stored: func() pg.LSN { return stored }, options: wal.SpoolOptions{
 					Dir: filepath.Join(dir, walDir, "epoch"), SegmentSize: o.SegmentSize, Major: o.Major, SystemID: o.SystemID,
@@ -83,7 +84,7 @@ func TestVoteAfterDamage(t *testing.T) {
 			receive(ends[24])
 			l.close()
 			segments, _ := filepath.Glob(filepath.Join(l.options.Dir, "*"))
-			must(c.damage(append(segments, l.mark.path)))
+			must(c.damage(append(segments, l.mark.Path())))
 
 			check := func(when string, want bool) {
 				t.Helper()

@@ -37,7 +37,7 @@ import (
 // The directories within Options.Dir.
 const (
 	walDir         = "branch-wal"           // a spool for each epoch
-	marksDir       = "branch-acks"          // an ackMark for each epoch
+	marksDir       = "branch-acks"          // an ackmark.Mark for each epoch
 	unrecoveredDir = "unrecovered-branches" // a note for each branch that recovery has left out
 )
 

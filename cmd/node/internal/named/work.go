@@ -229,7 +229,7 @@ func (k *Keeper) pullAny(ctx context.Context, l *epochLog, b *command.NamedBranc
 		if got || errors.Is(err, errNoSpace) {
 			return got, err
 		}
-		if err == nil && !e.Fenced && spool.Durable() >= max(l.committedLSN(), l.mark.get()) {
+		if err == nil && !e.Fenced && spool.Durable() >= max(l.committedLSN(), l.mark.Get()) {
 			break
 		}
 	}
@@ -237,7 +237,7 @@ func (k *Keeper) pullAny(ctx context.Context, l *epochLog, b *command.NamedBranc
 		if len(k.others(nil))+1 < len(k.cluster.State().Nodes) { // an absent node may have ingested more
 			return false, duty.WithRemedy(err, allNodesRemedy)
 		}
-		return false, duty.WithRemedy(err, "to go on with the commits that still exist, stop the node, delete "+l.mark.path+" and start it again")
+		return false, duty.WithRemedy(err, "to go on with the commits that still exist, stop the node, delete "+l.mark.Path()+" and start it again")
 	}
 	if next < max(b.Released, b.BackedUp(), e.End) {
 		return false, duty.WithRemedy(fmt.Errorf("no other node has the WAL from %s on", next), allNodesRemedy)

@@ -111,3 +111,6 @@ func (o *Objects) checkNoLosses(ctx context.Context) error {
 	}
 	return nil
 }
+
+// EndsEarlyText explains EndsEarly to the user.
+const EndsEarlyText = `the recovery stopped at a gap in the backup (see "everpage doctor")`

@@ -112,7 +112,7 @@ func (o *Objects) checkParent(b *command.NamedBranch) error {
 		return nil
 	case parent != nil:
 		end = parent.BackedUp()
-	case s.Follow.Conninfo == "" || s.Follow.Hole != "" || s.Keeper(s.Main, b.Fork) != b.Parent:
+	case !s.Follow.HasPrimary() || s.Follow.Hole != "" || s.Keeper(s.Main, b.Fork) != b.Parent:
 		return nil // the parent is no longer followed, so there is no archiver to wait for
 	default:
 		end = max(o.opt.Archive.End(b.Parent), o.Registry.Current(b.Parent, placement.Metadata).LSN)

@@ -53,7 +53,7 @@ func Outline(s *cluster.State) string {
 	}
 	var r backup.Root
 	describeSources(s, &r)
-	return fmt.Sprint(s.Follow.Conninfo != "", s.Follow.Primary, len(s.Branches) > 0, r.Removed, r.Sources, r.NextBranch)
+	return fmt.Sprint(s.Follow.HasPrimary(), s.Follow.Primary, len(s.Branches) > 0, r.Removed, r.Sources, r.NextBranch)
 }
 
 // checkFormat keeps a named source from making a backup while the newest root at the top of the store has the format

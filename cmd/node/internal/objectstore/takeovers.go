@@ -20,7 +20,22 @@ func describeTakeOvers(s *fsm.State, r *backup.Root) (err error) {
 	}
 	r.Format = max(r.Format, backup.TakeOversRoot)
 	r.TakeOvers, err = json.Marshal(s.TakeOvers)
+	if r.Sender = senderOf(s); r.Sender != nil {
+		r.Format = max(r.Format, backup.SenderRoot)
+	}
 	return err
+}
+
+// senderOf returns nil unless a mount of "everpage primary" sends the WAL, or may do so by the time of a recovery.
+func senderOf(s *fsm.State) *backup.Sender {
+	if s.Follow.Sender == "" && !s.TakeOvers.Pending.SendsWAL && s.Primary.Recovery == nil {
+		return nil
+	}
+	sender := &backup.Sender{Directory: s.Follow.Sender, Cluster: s.ID, Machines: fsm.KnownMachines(s)}
+	if r := s.Primary.Recovery; r != nil { // this cluster has confirmed nothing yet
+		sender.Cluster = r.Cluster
+	}
+	return sender
 }
 
 // TakeOversOf decodes the take-overs of a root.

@@ -57,7 +57,7 @@ func (o *Objects) claim(ctx context.Context) (time.Duration, error) {
 	switch s := o.cluster.State(); {
 	case o.Backend.claimed.Load():
 		return examineEvery, nil
-	case s.Follow.Conninfo == "" && len(s.Sources) == 0:
+	case !s.Follow.HasPrimary() && len(s.Sources) == 0:
 		return upkeepEvery, nil
 	}
 	return upkeepEvery, o.CheckOwner(ctx)

@@ -24,7 +24,7 @@ import (
 	"everpage/cluster"
 	"everpage/cluster/command"
 	"everpage/cluster/fsm"
-	"everpage/cmd/internal/hba"
+	"everpage/cmd/inquiry"
 	"everpage/cmd/node/internal/clocks"
 	"everpage/cmd/node/internal/duty"
 	"everpage/redo"
@@ -34,7 +34,7 @@ import (
 
 // Primary is a server whose files are captured, with the lineage that they belong to.
 type Primary struct {
-	Conninfo string
+	Conninfo string // empty if Options.Sender answers
 	Identity stream.ServerIdentity
 	Branch   uint32
 }
@@ -44,6 +44,7 @@ type Options struct {
 	Cluster   *cluster.Cluster
 	Store     *chunk.Store
 	Connector stream.Connector
+	Sender    inquiry.Server // the mount of "everpage primary"
 	Log       *slog.Logger
 	Duties    *duty.Board
 	Primary   func() (_ Primary, ok bool) // ok is false unless a primary is attached and main is its imported lineage
@@ -52,14 +53,15 @@ type Options struct {
 
 // Config captures and serves the configuration files of one source.
 type Config struct {
-	opt         Options
-	asking      chan struct{} // a semaphore, held while the primary is queried
-	seen        loadedFiles   // guarded by asking
-	trial       sortTrial     // guarded by asking
-	wanted      chan struct{} // signals Watch
-	captured    atomic.Pointer[captureMark]
-	changed     atomic.Bool // this node has seen a change that it has yet to capture
-	rejectedHBA atomic.Bool // the primary's pg_hba.conf was invalid when it was last read
+	opt      Options
+	asking   chan struct{}  // a semaphore, held while the primary is queried
+	seen     loadedFiles    // guarded by asking
+	trials   inquiry.Trials // of the attached server of seen; guarded by asking
+	trial    sortTrial      // guarded by asking
+	wanted   chan struct{}  // signals Watch
+	captured atomic.Pointer[captureMark]
+	changed  atomic.Bool           // this node has seen a change that it has yet to capture
+	flaw     atomic.Pointer[error] // of the last capture, which has nevertheless succeeded
 }
 
 // New returns a Config. It starts no goroutine.
@@ -81,6 +83,8 @@ type loadedFiles struct {
 	conninfo string // its role determines which files are readable
 	at       pg.Timestamp
 }
+
+func (f loadedFiles) isOf(st Primary) bool { return f.branch == st.Branch && f.conninfo == st.Conninfo }
 
 const (
 	filesEvery = time.Minute
@@ -176,30 +180,28 @@ func (c *Config) capture(ctx context.Context, force bool) (err error) {
 	for _, x := range files {
 		have[x.Path] = x.Content
 	}
-	conn, err := c.opt.Connector.ConnectOne(ctx, st.Conninfo, stream.SQL, "everpage configuration", st.Identity)
+	server, done, err := c.connect(ctx, st)
 	if err != nil {
 		return err
 	}
-	defer conn.Close()
-	// A node that gets its WAL from a peer does not know which server is at the address.
-	if err := c.opt.Connector.AdmitHost(ctx, st.Conninfo, conn.Address(), st.Identity); err != nil {
-		return err
+	defer done()
+	req := inquiry.ConfigurationRequest{Known: have}
+	if !force && c.seen.isOf(st) {
+		req.Unless = c.seen.at
 	}
-	if !force && c.seen.at != 0 {
-		if at, err := stream.FilesLoaded(ctx, conn); err != nil || c.seen == (loadedFiles{st.Branch, st.Conninfo, at}) {
-			return err
-		}
-	}
-	now, err := stream.ReadCheckedFiles(ctx, conn, have, hba.CheckLine)
-	if err != nil {
+	now, err := server.Configuration(ctx, req)
+	if err != nil || now.Files == nil {
 		return err
 	}
 	seen := loadedFiles{st.Branch, st.Conninfo, now.Loaded}
-	c.rejectedHBA.Store(now.RejectedHBA)
-	if err := c.trial.update(ctx, conn, seen); err != nil {
-		return fmt.Errorf("could not try the sort order: %w", err)
+	c.flaw.Store(new(flawOf(now)))
+	if now.NoLogin != "" {
+		return c.keepFromDirectory(ctx, p, seen, changedFiles(have, now.Files), known)
 	}
-	trial, trialFrom, err := c.nextTrial(ctx, conn, st, p, have[pg.ReportFile])
+	if c.trial.of != seen || c.trial.result != now.SortOrder {
+		c.trial = sortTrial{of: seen, result: now.SortOrder}
+	}
+	trial, trialFrom, err := c.nextTrial(ctx, server, st, p, have[pg.ReportFile])
 	if err != nil {
 		return fmt.Errorf("could not record that the sort order has changed: %w", err)
 	}
@@ -219,6 +221,45 @@ func (c *Config) capture(ctx context.Context, force bool) (err error) {
 	}
 	c.seen = seen
 	return nil
+}
+
+// connect returns the server that answers for a primary.
+func (c *Config) connect(ctx context.Context, st Primary) (_ inquiry.Server, done func(), _ error) {
+	if st.Conninfo == "" {
+		return c.opt.Sender, func() {}, nil
+	}
+	conn, err := c.opt.Connector.ConnectOne(ctx, st.Conninfo, stream.SQL, "everpage configuration", st.Identity)
+	if err != nil {
+		return nil, nil, err
+	}
+	// A node that gets its WAL from a peer does not know which server is at the address.
+	if err := c.opt.Connector.AdmitHost(ctx, st.Conninfo, conn.Address(), st.Identity); err != nil {
+		conn.Close()
+		return nil, nil, err
+	}
+	if !c.trial.of.isOf(st) {
+		c.trials = inquiry.Trials{}
+	}
+	return inquiry.Session{Conn: conn, Trials: &c.trials}, conn.Close, nil
+}
+
+func flawOf(now inquiry.Configuration) error {
+	switch {
+	case now.RejectedHBA:
+		return errors.New("the primary's pg_hba.conf is invalid, so its last valid version is kept; see pg_hba_file_rules on the primary")
+	case now.NoLogin != "":
+		return duty.WithRemedy(fmt.Errorf("the files are kept, but the sort order is not checked, because the mount cannot log in to its server: %s", now.NoLogin),
+			`let the server's account log in as a superuser without a password, as with "local all postgres peer" in pg_hba.conf`)
+	}
+	return nil
+}
+
+// keepFromDirectory commits files that were read without SQL. The stored report stays.
+func (c *Config) keepFromDirectory(ctx context.Context, p chunk.Progress, seen loadedFiles, changed []command.File, known bool) error {
+	if len(changed) == 0 {
+		return nil
+	}
+	return c.keepLoaded(ctx, command.FilesVersion{Branch: seen.branch, Files: changed}, p, seen.at, !known)
 }
 
 // keepLoaded commits files that the primary has loaded at some time. first says that none were captured before.
@@ -305,16 +346,16 @@ func (c *Config) Age(branch uint32) (age time.Duration, ok bool) {
 }
 
 // Watch captures the files while this node is streaming, until ctx ends: periodically on the leader, and after Changed.
-func (c *Config) Watch(ctx context.Context, receiver *stream.Receiver) error {
+func (c *Config) Watch(ctx context.Context, isStreaming func() bool) error {
 	tick := time.NewTicker(c.opt.Duties.Scale(filesEvery))
 	defer tick.Stop()
 	const task = "capturing the primary's configuration files for restores"
 	defer c.opt.Duties.Forget(duty.Housekeeping, task)
 	for {
-		if receiver.Status().State == stream.Streaming && (c.changed.Swap(false) || c.opt.Cluster.IsLeader()) {
+		if isStreaming() && (c.changed.Swap(false) || c.opt.Cluster.IsLeader()) {
 			err := c.capture(ctx, true)
-			if err == nil && c.rejectedHBA.Load() {
-				err = errors.New("the primary's pg_hba.conf is invalid, so its last valid version is kept; see pg_hba_file_rules on the primary")
+			if flaw := c.flaw.Load(); err == nil && flaw != nil {
+				err = *flaw
 			}
 			c.opt.Duties.Report(duty.Housekeeping, task, err)
 		} else {

@@ -2,8 +2,9 @@ package primaryconf
 
 import (
 	"context"
-	"slices"
+	"time"
 
+	"everpage/cmd/inquiry"
 	"everpage/cmd/sortorder"
 	"everpage/wal/pg"
 	"everpage/wal/stream"
@@ -11,35 +12,9 @@ import (
 
 // sortTrial is the last trial of a server's sort order.
 type sortTrial struct {
-	of         loadedFiles
-	candidates []sortorder.Candidate
-	result     sortorder.Trial
-	position   pg.LSN // of the server, soon after the trial; 0 until it is needed
-}
-
-// update repeats the trial if the server has restarted or reloaded, or uses other locales. A role that may not read the
-// catalogs gets a trial without samples. The connection's client encoding must be SQL_ASCII.
-func (t *sortTrial) update(ctx context.Context, conn *stream.Conn, of loadedFiles) error {
-	if _, err := conn.Query(ctx, "SET search_path = pg_catalog"); err != nil {
-		return err
-	}
-	server := sortorder.Server{Major: conn.Major(), Query: conn.Query}
-	candidates, err := server.Candidates(ctx)
-	if err != nil && !sortorder.Refused(err) {
-		return err
-	}
-	if of == t.of && slices.Equal(candidates, t.candidates) {
-		return nil
-	}
-	if _, err := conn.Query(ctx, "SET jit = off"); err != nil {
-		return err
-	}
-	result, err := server.Try(ctx, candidates)
-	if err != nil {
-		return err
-	}
-	*t = sortTrial{of: of, candidates: candidates, result: result}
-	return nil
+	of       loadedFiles
+	result   string           // encoded
+	position inquiry.Position // of the server, soon after the trial; zero until it is needed
 }
 
 // reports returns the server's report with the trial that applies since the server loaded its files. Releases before 0.6
@@ -71,9 +46,9 @@ func TrySortOrder(ctx context.Context, via stream.Connector, conninfo string) st
 	if _, err := conn.Query(ctx, "SET client_encoding = 'SQL_ASCII'"); err != nil {
 		return ""
 	}
-	var t sortTrial
-	if err := t.update(ctx, conn, loadedFiles{}); err != nil {
+	trial, err := new(inquiry.Trials).Try(ctx, conn, pg.TimestampOf(time.Now()))
+	if err != nil {
 		return ""
 	}
-	return t.result.Encode()
+	return trial
 }

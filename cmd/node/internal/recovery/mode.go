@@ -97,6 +97,6 @@ func detach(root *backup.Root) error {
 			root.Lines[i].System = &system
 		}
 	}
-	root.Conninfo = ""
+	root.Conninfo, root.Sender = "", nil
 	return nil
 }

@@ -84,10 +84,16 @@ func (n *source) from(ctx context.Context, root *backup.Root) (err error) {
 	case root.SystemID != 0 || n.Cluster.State().InUse():
 		n.Log.Warn("the source had no complete backup, and is recovered without history")
 	}
-	if err := n.recoverTakeOvers(ctx, root); err != nil {
+	sender, err := n.recoverTakeOvers(ctx, root)
+	if err != nil {
 		return err
 	}
-	if err := n.recoverPrimary(ctx, root); err != nil {
+	if sender == "" {
+		if err := n.recoverPrimary(ctx, root); err != nil {
+			return err
+		}
+	}
+	if err := n.recoverSender(ctx, root, sender); err != nil {
 		return err
 	}
 	if err := n.recoverDeleted(ctx, lines); err != nil {

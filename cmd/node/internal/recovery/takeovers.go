@@ -2,6 +2,7 @@ package recovery
 
 import (
 	"context"
+	"slices"
 
 	"everpage/backup"
 	"everpage/cluster/command"
@@ -10,26 +11,62 @@ import (
 	"everpage/cmd/node/internal/succession"
 )
 
-// recoverTakeOvers restores the fence. It runs after the lineages are recovered, and before the primary is attached.
-func (n *source) recoverTakeOvers(ctx context.Context, root *backup.Root) error {
+// recoverTakeOvers restores the fence. It runs after the lineages are recovered, and before the primary is attached. It returns
+// the directory of "everpage primary" that sends the WAL of main, if there is one.
+func (n *source) recoverTakeOvers(ctx context.Context, root *backup.Root) (sender string, _ error) {
 	takeOvers, err := objectstore.TakeOversOf(root)
 	if err != nil || takeOvers.Epoch == 0 {
-		return err
+		return "", err
 	}
+	var forks []succession.Fork
 	if main := n.Cluster.State().Branch(0); main != nil {
 		history, err := follow.HistoryOf(main)
 		if err != nil {
-			return err
+			return "", err
 		}
-		for _, fork := range succession.Forks(history) {
-			if fork.TakeOver != "" && fork.TakeOver == takeOvers.Pending.ID { // the archive is newer than the root
-				takeOvers = takeOvers.Completed(fork.To)
-			}
+		forks = succession.Forks(history)
+	}
+	isSender := root.Sender != nil && root.Sender.Directory != ""
+	for _, fork := range forks {
+		if fork.TakeOver != "" && fork.TakeOver == takeOvers.Pending.ID { // the archive is newer than the root
+			isSender = takeOvers.Pending.SendsWAL
+			takeOvers = takeOvers.Completed(fork.To)
 		}
+	}
+	if takeOvers.Pending.SendsWAL { // its machine tells whether it was completed
+		takeOvers.Pending = command.TakeOver{}
+	}
+	if isSender && len(forks) > 0 && forks[len(forks)-1].TakeOver != "" {
+		takeOvers = endingWith(takeOvers, forks[len(forks)-1], root.SystemID)
+		sender = takeOvers.LastFollowed()
 	}
 	if takeOvers.Pending.ID != "" {
 		n.Log.Warn(`a take-over is pending, so the old primary stays fenced; see "everpage doctor"`, "successor", takeOvers.Pending.Holder)
 	}
 	_, err = n.Cluster.Propose(ctx, &command.RecoverTakeOvers{TakeOvers: takeOvers})
+	return sender, err
+}
+
+// endingWith makes the unattended take-over that has begun main the last one. The root may lack it. The root may also have later
+// ones, whose forks the archive does not reach; their machines report those again.
+func endingWith(t command.TakeOvers, last succession.Fork, system uint64) command.TakeOvers {
+	if i := slices.Index(t.Followed, last.TakeOver); i >= 0 {
+		t.Followed = t.Followed[:i]
+	}
+	t.Followed = append(slices.Clone(t.Followed), last.TakeOver)
+	t.Timeline = last.To
+	t.Unattended = system
+	return t
+}
+
+// recoverSender has the nodes look for the latest directory of "everpage primary".
+func (n *source) recoverSender(ctx context.Context, root *backup.Root, sender string) error {
+	if root.Sender == nil || n.Cluster.State().Branch(0) == nil {
+		return nil
+	}
+	_, err := n.Cluster.Propose(ctx, &command.RecoverPrimary{
+		Cluster: root.Sender.Cluster, Awaited: root.Sender.Machines, Sender: sender, Primary: root.Primary,
+		System: command.System{SystemIdentifier: root.SystemID, Major: root.Major, WALSegmentSize: uint32(root.WALSegmentSize)},
+	})
 	return err
 }

@@ -81,7 +81,7 @@ func (c Copies) inObjectStore(s *cluster.State, branch uint32, shard placement.S
 	}
 	manifest, ok := s.Manifest(branch, shard)
 	progress, _ := c.Store.Progress(branch)
-	growing := branch == s.Main && s.Follow.Conninfo != "" && !s.Beginning()
+	growing := branch == s.Main && s.Follow.HasPrimary() && !s.Beginning()
 	return ok && (growing || manifest.LSN >= progress.Readable)
 }
 

@@ -35,7 +35,12 @@ type admin struct {
 
 func (a *admin) Attach(ctx context.Context, req *pb.AttachRequest) (*pb.AttachResponse, error) {
 	resp, kind := &pb.AttachResponse{Kind: req.Kind}, pg.ServerKind(req.Kind)
+	if err := a.n.failover.CheckNoSender(); err != nil && !req.Followed {
+		return nil, adminError(err)
+	}
 	switch {
+	case req.DryRun && req.Followed && a.n.cluster.State().Follow.Sender != "": // the nodes need nothing of that server
+		return resp, nil
 	case req.DryRun && req.Followed:
 		followed := a.n.cluster.State().Follow
 		req.Conninfo, kind = followed.Conninfo, followed.Kind
@@ -95,6 +100,9 @@ func withMissing(err error, checks []follow.Check) error {
 }
 
 func (a *admin) Detach(ctx context.Context, req *pb.DetachRequest) (*pb.DetachResponse, error) {
+	if err := a.n.failover.CheckNoSender(); err != nil {
+		return nil, adminError(err)
+	}
 	d, err := a.n.follow.Attacher.Detach(ctx, follow.DetachOptions{Force: req.Force, AbandonMounts: req.AbandonMounts, OnlyReplay: req.OnlyReplay})
 	if d == nil {
 		return nil, adminError(err)

@@ -7,13 +7,12 @@ import (
 	"time"
 
 	"everpage/cmd/node/internal/follow"
+	"everpage/cmd/node/internal/objectstore"
 	"everpage/cmd/node/internal/reconcile"
 	"everpage/cmd/node/internal/survey"
 	"everpage/pageapi"
 	"everpage/wal/pg"
 )
-
-const endsEarly = `the recovery stopped at a gap in the backup (see "everpage doctor")`
 
 // catchUp implements pageapi.Target.CatchUp and AwaitReplay, and returns pageapi.Resolution.Stale.
 func (n *Services) catchUp(ctx context.Context, t *pageapi.Target) (stale string, err error) {
@@ -50,7 +49,7 @@ func (n *Services) catchUpBranch(ctx context.Context, branch uint32, wait time.D
 		return "the latest commits of the branch could not be confirmed within the timeout"
 	}
 	if n.objects.EndsEarly(branch) && !n.objects.Temporary() {
-		return endsEarly
+		return objectstore.EndsEarlyText
 	}
 	return ""
 }
@@ -78,7 +77,7 @@ func (n *Services) catchUpMain(ctx context.Context, t pageapi.Target) (stale str
 		return strings.Join(doubts, ", and "), err
 	}
 	if n.objects.EndsEarly(n.cluster.State().Main) {
-		doubts = append(doubts, endsEarly)
+		doubts = append(doubts, objectstore.EndsEarlyText)
 	}
 	return strings.Join(append([]string{reason.Error()}, doubts...), ", and "), err
 }

@@ -36,7 +36,7 @@ func TestSilentNodeMayHaveTheLatestCommits(t *testing.T) {
 		t.Fatal(err)
 	}
 	n := &Services{cluster: c, store: p.store, peers: peers, follow: follower, pages: p}
-	n.opt.Latest = latest.New(follower.Connector(), p.store, c.State, follower.RecordEnd, log)
+	n.opt.Latest = latest.New(follower.Connector(), nil, p.store, c.State, follower.RecordEnd, log)
 
 	// No primary is attached, so only the nodes can tell where the history ends.
 	target := pageapi.Target{CatchUp: time.Minute, RequireLatest: true}

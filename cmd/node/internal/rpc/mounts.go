@@ -9,6 +9,7 @@ import (
 
 	"everpage/cluster/command"
 	"everpage/cluster/fsm"
+	"everpage/cmd/node/internal/failover"
 	"everpage/pageapi"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal/pg"
@@ -28,7 +29,7 @@ func (a *admin) ReportMount(ctx context.Context, req *pb.ReportMountRequest) (*p
 		return nil, pageapi.StatusError(err)
 	}
 	c.Owner = ownerOf(pageapi.Caller(ctx))
-	if s := a.n.cluster.State(); isDisposedOf(s, c.ID) || (fsm.FindMount(s, c.ID) == nil && fsm.NeverStarted(s, c.Mount)) {
+	if s := a.n.cluster.State(); failover.IsReplacedMount(s, c.ID) || (fsm.FindMount(s, c.ID) == nil && fsm.NeverStarted(s, c.Mount)) {
 		return &pb.MountResponse{KeepsLimit: c.KeepsLimit, Superseded: true}, nil
 	}
 	unconfirmed, err := a.recordReport(ctx, c, req.Checkpoint)
@@ -117,7 +118,7 @@ func (a *admin) admitMount(ctx context.Context, c *command.PutMount) error {
 	}
 	format := uint32(fsm.OperationsFormat)
 	if c.KeepsLimit {
-		if err := a.n.checkKeepsLimit(s, c.At.Branch); err != nil {
+		if err := a.n.failover.CheckKeepsLimit(s, c.At.Branch); err != nil {
 			return pageapi.Errorf(pageapi.Invalid, "%v", err)
 		}
 		format = fsm.TakeOverFormat

@@ -7,7 +7,7 @@ import (
 
 	"everpage/cluster/command"
 	"everpage/cluster/fsm"
-	"everpage/cluster/placement"
+	"everpage/cmd/node/internal/failover"
 	"everpage/pageapi"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 )
@@ -42,31 +42,12 @@ func TestOlderFormatGetsNoNewFields(t *testing.T) {
 	}
 }
 
-func TestRequirementsOfKeepingALimit(t *testing.T) {
-	s := &fsm.State{Main: 1, Branches: []fsm.Branch{{Number: 1}}, Nodes: []fsm.Node{{Name: "a", Format: fsm.BackupFormat}}}
-	refused := func(text string) {
-		t.Helper()
-		if err := new(Services).checkKeepsLimit(s, 1); err == nil || !strings.Contains(err.Error(), text) {
-			t.Errorf("got %v, want %q", err, text)
-		}
-	}
-	refused("upgrade a")
-	s.Nodes[0].Format = fsm.TakeOverFormat
-	refused("--store")
-	s.StoreMark = "mark"
-	refused("everpage backup now")
-	s.Manifests = []fsm.Manifest{{Branch: 1, Shard: placement.Metadata, LSN: 100}}
-	if err := new(Services).checkKeepsLimit(s, 1); err != nil {
-		t.Errorf("while the store is out of reach: %v", err)
-	}
-}
-
 func TestMismatchOfAnOlderHistoryIsNoWarning(t *testing.T) {
 	s := &fsm.State{Main: 3, Branches: []fsm.Branch{{Number: 1}, {Number: 2}, {Number: 3, Parent: 2}}}
 	for branch, want := range map[uint32]int{1: 0, 2: 1} {
 		s.Leases = []fsm.Lease{{Branch: branch}}
 		s.Leases[0].Mount.Mismatch = "1 page"
-		if got := mismatchWarnings(s); len(got) != want {
+		if got := failover.MismatchWarnings(s); len(got) != want {
 			t.Errorf("on lineage %d: %q", branch, got)
 		}
 	}

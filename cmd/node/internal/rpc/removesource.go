@@ -37,7 +37,7 @@ func (a *admin) RemoveSource(ctx context.Context, req *pb.RemoveSourceRequest) (
 		return nil, adminError(err)
 	}
 	resp := &pb.RemoveSourceResponse{Leases: uint32(len(s.Leases)), Removed: source.Removed > 0}
-	if s.Follow.Conninfo != "" {
+	if s.Follow.HasPrimary() {
 		resp.Primary = s.Follow.Primary
 	}
 	for _, p := range s.Points {

@@ -19,6 +19,7 @@ import (
 	"everpage/cmd/node/internal/damage"
 	"everpage/cmd/node/internal/diskcache"
 	"everpage/cmd/node/internal/duty"
+	"everpage/cmd/node/internal/failover"
 	"everpage/cmd/node/internal/follow"
 	"everpage/cmd/node/internal/inventory"
 	"everpage/cmd/node/internal/keys"
@@ -41,6 +42,7 @@ type Options struct {
 	StoreURL, StoreKeyFile     string
 	StoreKeys                  string        // fingerprint of the keys that encrypt the object store; "": there are none
 	Grace                      time.Duration // how old an object of the object store must be that is garbage
+	DeadAfter                  time.Duration // see failover.Options
 	Address                    string        // of this node's page service
 	Dialer                     *link.Dialer  // connects to it, and to the others
 
@@ -88,8 +90,7 @@ type Services struct {
 	saver      leaseSaver
 	counted    leftBehindCache
 	carried    *carried
-	watchers   watchers
-	lock       lockWatch
+	failover   *failover.Coordinator
 	refusals   refusals
 	inspectors atomic.Int32 // see Inspect
 
@@ -109,6 +110,10 @@ func New(opt Options) *Services {
 func newServices(opt Options) *Services {
 	n := &Services{opt: opt, cluster: opt.Cluster, store: opt.Store, peers: opt.Peers, follow: opt.Follower, retention: opt.Retention, objects: opt.Objects,
 		source: opt.Cluster.State().Source, began: time.Now(), carried: newCarried(opt.Data)}
+	n.failover = failover.New(failover.Options{
+		Node: opt.Node, DeadAfter: opt.DeadAfter, Cluster: opt.Cluster, Store: opt.Store, Peers: opt.Peers, Follower: opt.Follower, Objects: opt.Objects,
+		Log: opt.Log, Duties: opt.Duties, AskWitness: n.askWitness,
+	})
 	b := branches{n.cluster}
 	n.pages = &pages{
 		store:         n.store,
@@ -148,8 +153,7 @@ func (n *Services) Parts() Options { return n.opt }
 func (n *Services) Run(ctx context.Context) error {
 	var running sync.WaitGroup
 	defer running.Wait()
-	running.Go(func() { n.lock.run(ctx, n.cluster) })
-	running.Go(func() { (&steward{n: n}).run(ctx) })
+	running.Go(func() { n.failover.Run(ctx) })
 	if n.objects != nil && !n.objects.ReadOnly() {
 		n.saver.run(ctx, n.cluster, n.objects, n.opt.Duties)
 	}

@@ -56,7 +56,7 @@ func (s *Server) Serve(ctx context.Context, listeners []net.Listener) error {
 	home := s.hosted.get("").services
 	s.forwarding = home.peers.Separate()
 	defer s.forwarding.Close()
-	options := pageapi.ServerOptionsWith(ctx, home.pageServer.WithSources(s.routePages), s.clients, s.door, s.audit)
+	options := pageapi.ServerOptionsWith(ctx, home.pageServer.WithSources(s.routePages).WithWAL(s.acceptWAL), s.clients, s.door, s.audit)
 	g := grpc.NewServer(append(options, grpc.ChainUnaryInterceptor(s.routeUnary), grpc.ChainStreamInterceptor(s.routeStream))...)
 	for _, service := range services {
 		g.RegisterService(service.desc, service.of(home))

@@ -122,7 +122,7 @@ func (k *Keeper) visitDue(ctx context.Context, old schedule, list []*Leftover) s
 // grace is how long a leftover is left alone.
 func (k *Keeper) grace(l *Leftover) time.Duration {
 	switch {
-	case l.onPrimary:
+	case l.onPrimary, k.Cluster.State().Follow.Sender != "" && fsm.IsReplacedServer(k.Cluster.State(), l.SlotServer):
 		return 0
 	case slices.ContainsFunc(k.Cluster.State().Left, func(x fsm.LeftSlot) bool { return x.Former && x.Primary == l.Address }):
 		return k.Grace
@@ -130,11 +130,17 @@ func (k *Keeper) grace(l *Leftover) time.Duration {
 	return min(k.Grace, otherGrace)
 }
 
+var errSucceededBySender = errors.New(`"everpage primary" has succeeded the server`)
+
 func (k *Keeper) visitAll(ctx context.Context, list []*Leftover, patience time.Duration) {
 	var visiting sync.WaitGroup
 	for _, l := range list {
 		visiting.Go(func() {
-			err := k.visit(ctx, l, patience)
+			s := k.Cluster.State()
+			err := errSucceededBySender // whose server may have its address
+			if s.Follow.Sender == "" || !fsm.IsReplacedServer(s, l.SlotServer) {
+				err = k.visit(ctx, l, patience)
+			}
 			if err != nil && fsm.IsReplacedServer(k.Cluster.State(), l.SlotServer) { // it is meant to stay down
 				k.Log.Info("forgetting the slots of a replaced primary", "slots", l.Remaining(), "server", l.Address, "error", err)
 				err = k.release(ctx, l, l.Slots)

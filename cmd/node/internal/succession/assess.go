@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"everpage/cluster/command"
 	"everpage/cmd/node/internal/syncrep"
 	"everpage/wal/pg"
 )
@@ -15,12 +16,14 @@ import (
 // Report is one node's evidence for a take-over.
 type Report struct {
 	Node string
+	ID   string // of the node
 	End  pg.LSN // of main's durable WAL on the node
 	// FirstContact is the primary's position when the node first reached it on main's timeline, or 0. The node has all that
 	// was acknowledged under its name since. Before, that name may have belonged to a disk that is lost. It advances
 	// when the node sees one quorum replaced by another, because the new one says nothing about earlier commits.
 	FirstContact pg.LSN
 	InGap        bool // the primary has removed the WAL that the node needs next
+	Abstains     bool // it may have lost WAL that it has acknowledged to the mount of "everpage primary"
 
 	Setting *Observation // nil if the node has never read it
 
@@ -53,14 +56,22 @@ type Assessment struct {
 	Risk           error // why a successor at End could lack commits; nil if it cannot
 
 	reports []Report
+	sender  *command.Primary // nil unless the primary's mount sends the WAL
 }
 
 // Assess judges a take-over without a target. hosts are the names of all nodes of the source.
 //
 // A confirmed commit is on a quorum of standbys. If no quorum exists without a node that has reported, one of those has
 // every confirmed commit, and no further one is confirmed once they are fenced.
-func Assess(hosts []string, reports []Report) Assessment {
-	a := Assessment{Silent: slices.Clone(hosts), reports: reports}
+func Assess(hosts []string, reports []Report) Assessment { return assess(hosts, reports, nil) }
+
+// AssessSender is Assess for a primary whose mount sends the WAL. Its quorums are recorded.
+func AssessSender(p command.Primary, hosts []string, reports []Report) Assessment {
+	return assess(hosts, reports, &p)
+}
+
+func assess(hosts []string, reports []Report, sender *command.Primary) Assessment {
+	a := Assessment{Silent: slices.Clone(hosts), reports: reports, sender: sender}
 	for _, r := range reports {
 		a.End = max(a.End, r.End)
 		a.Silent = slices.DeleteFunc(a.Silent, func(name string) bool { return name == r.Node })
@@ -68,6 +79,11 @@ func Assess(hosts []string, reports []Report) Assessment {
 		if r.Setting != nil && (a.Setting == nil || r.Setting.Age < a.Setting.Age) {
 			a.Setting = r.Setting
 		}
+	}
+	if sender != nil {
+		a.Setting = nil
+		a.Risk = QuorumsRisk(*sender, Voters(reports))
+		return a
 	}
 	a.Risk = a.primaryRisk(reports)
 	if a.Risk == nil {
@@ -87,7 +103,7 @@ func (a Assessment) Confirm(hosts []string, fenced []Report) Assessment {
 		}
 		r.Setting = a.Setting
 	}
-	return Assess(hosts, fenced)
+	return assess(hosts, fenced, a.sender)
 }
 
 // OnceStopped returns the assessment that would follow if the primary were stopped now.
@@ -97,7 +113,7 @@ func (a Assessment) OnceStopped() Assessment {
 		reports[i].PrimaryAnswers = false
 		reports[i].Asynchronous = false
 	}
-	return Assess(a.nodes(), reports)
+	return assess(a.nodes(), reports, a.sender)
 }
 
 // primaryRisk looks for commits that reach no node.
@@ -188,6 +204,9 @@ func (a Assessment) Assumption() string {
 
 // Caveats lists what a take-over relies on, but could not verify.
 func (a Assessment) Caveats() (caveats []string) {
+	if a.sender != nil {
+		return nil
+	}
 	if len(a.Silent) > 0 {
 		caveats = append(caveats, fmt.Sprintf("%s did not confirm the fence; %s", strings.Join(a.Silent, ", "), a.Assumption()))
 	}

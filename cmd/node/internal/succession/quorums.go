@@ -26,10 +26,17 @@ func QuorumsRisk(p command.Primary, responds func(command.Member) bool) error {
 			}
 		}
 		if len(silent) >= q.Majority() {
-			return fmt.Errorf("the last commits may be only on %s, which cannot be asked (%s)", strings.Join(silent, ", "), q.Setting())
+			return fmt.Errorf("the last commits may be only on %s, which cannot be asked (%s)", strings.Join(silent, ", "), q)
 		}
 	}
 	return nil
+}
+
+// Voters returns the condition that a member has reported, and does not abstain.
+func Voters(reports []Report) func(command.Member) bool {
+	return func(m command.Member) bool {
+		return slices.ContainsFunc(reports, func(r Report) bool { return r.ID == m.ID && !r.Abstains })
+	}
 }
 
 // HasMajority reports whether a quorum could confirm commits.

@@ -30,6 +30,7 @@ const (
 	AdminService_ReleaseLock_FullMethodName              = "/everpage.v1.AdminService/ReleaseLock"
 	AdminService_AttachHolder_FullMethodName             = "/everpage.v1.AdminService/AttachHolder"
 	AdminService_HandOver_FullMethodName                 = "/everpage.v1.AdminService/HandOver"
+	AdminService_ConfirmRecovery_FullMethodName          = "/everpage.v1.AdminService/ConfirmRecovery"
 	AdminService_OrderFailover_FullMethodName            = "/everpage.v1.AdminService/OrderFailover"
 	AdminService_MakePrimaryToken_FullMethodName         = "/everpage.v1.AdminService/MakePrimaryToken"
 	AdminService_RedeemPrimaryToken_FullMethodName       = "/everpage.v1.AdminService/RedeemPrimaryToken"
@@ -95,10 +96,12 @@ type AdminServiceClient interface {
 	HoldLock(ctx context.Context, in *HoldLockRequest, opts ...grpc.CallOption) (*HoldLockResponse, error)
 	// ReleaseLock frees it, once the holder's server has exited.
 	ReleaseLock(ctx context.Context, in *ReleaseLockRequest, opts ...grpc.CallOption) (*ReleaseLockResponse, error)
-	// AttachHolder attaches the holder's server, at a creation and after a recovery.
+	// AttachHolder attaches the seed of a new database.
 	AttachHolder(ctx context.Context, in *AttachHolderRequest, opts ...grpc.CallOption) (*AttachHolderResponse, error)
 	// HandOver lets the copies succeed the attached primary at its next clean shutdown.
 	HandOver(ctx context.Context, in *HandOverRequest, opts ...grpc.CallOption) (*HandOverResponse, error)
+	// ConfirmRecovery lets recovered nodes go on without the machines that have not reported.
+	ConfirmRecovery(ctx context.Context, in *ConfirmRecoveryRequest, opts ...grpc.CallOption) (*ConfirmRecoveryResponse, error)
 	// OrderFailover has the copies carry out one take-over.
 	OrderFailover(ctx context.Context, in *OrderFailoverRequest, opts ...grpc.CallOption) (*OrderFailoverResponse, error)
 	// MakePrimaryToken creates a token that is listed and revoked like a certificate.
@@ -296,6 +299,16 @@ func (c *adminServiceClient) HandOver(ctx context.Context, in *HandOverRequest, 
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(HandOverResponse)
 	err := c.cc.Invoke(ctx, AdminService_HandOver_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *adminServiceClient) ConfirmRecovery(ctx context.Context, in *ConfirmRecoveryRequest, opts ...grpc.CallOption) (*ConfirmRecoveryResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ConfirmRecoveryResponse)
+	err := c.cc.Invoke(ctx, AdminService_ConfirmRecovery_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -737,10 +750,12 @@ type AdminServiceServer interface {
 	HoldLock(context.Context, *HoldLockRequest) (*HoldLockResponse, error)
 	// ReleaseLock frees it, once the holder's server has exited.
 	ReleaseLock(context.Context, *ReleaseLockRequest) (*ReleaseLockResponse, error)
-	// AttachHolder attaches the holder's server, at a creation and after a recovery.
+	// AttachHolder attaches the seed of a new database.
 	AttachHolder(context.Context, *AttachHolderRequest) (*AttachHolderResponse, error)
 	// HandOver lets the copies succeed the attached primary at its next clean shutdown.
 	HandOver(context.Context, *HandOverRequest) (*HandOverResponse, error)
+	// ConfirmRecovery lets recovered nodes go on without the machines that have not reported.
+	ConfirmRecovery(context.Context, *ConfirmRecoveryRequest) (*ConfirmRecoveryResponse, error)
 	// OrderFailover has the copies carry out one take-over.
 	OrderFailover(context.Context, *OrderFailoverRequest) (*OrderFailoverResponse, error)
 	// MakePrimaryToken creates a token that is listed and revoked like a certificate.
@@ -859,6 +874,9 @@ func (UnimplementedAdminServiceServer) AttachHolder(context.Context, *AttachHold
 }
 func (UnimplementedAdminServiceServer) HandOver(context.Context, *HandOverRequest) (*HandOverResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method HandOver not implemented")
+}
+func (UnimplementedAdminServiceServer) ConfirmRecovery(context.Context, *ConfirmRecoveryRequest) (*ConfirmRecoveryResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ConfirmRecovery not implemented")
 }
 func (UnimplementedAdminServiceServer) OrderFailover(context.Context, *OrderFailoverRequest) (*OrderFailoverResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method OrderFailover not implemented")
@@ -1207,6 +1225,24 @@ func _AdminService_HandOver_Handler(srv interface{}, ctx context.Context, dec fu
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(AdminServiceServer).HandOver(ctx, req.(*HandOverRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _AdminService_ConfirmRecovery_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ConfirmRecoveryRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServiceServer).ConfirmRecovery(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: AdminService_ConfirmRecovery_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServiceServer).ConfirmRecovery(ctx, req.(*ConfirmRecoveryRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -1917,6 +1953,10 @@ var AdminService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "HandOver",
 			Handler:    _AdminService_HandOver_Handler,
+		},
+		{
+			MethodName: "ConfirmRecovery",
+			Handler:    _AdminService_ConfirmRecovery_Handler,
 		},
 		{
 			MethodName: "OrderFailover",

@@ -845,6 +845,7 @@ type WitnessResponse struct {
 	Asynchronous    bool                   `protobuf:"varint,7,opt,name=asynchronous,proto3" json:"asynchronous,omitempty"`
 	Standbys        []string               `protobuf:"bytes,8,rep,name=standbys,proto3" json:"standbys,omitempty"`
 	Promoted        string                 `protobuf:"bytes,9,opt,name=promoted,proto3" json:"promoted,omitempty"`
+	Abstains        bool                   `protobuf:"varint,10,opt,name=abstains,proto3" json:"abstains,omitempty"`
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
 }
@@ -940,6 +941,13 @@ func (x *WitnessResponse) GetPromoted() string {
 		return x.Promoted
 	}
 	return ""
+}
+
+func (x *WitnessResponse) GetAbstains() bool {
+	if x != nil {
+		return x.Abstains
+	}
+	return false
 }
 
 type FetchWALRequest struct {
@@ -2185,7 +2193,7 @@ const file_everpage_v1_node_proto_rawDesc = "" +
 	"\x0eWitnessRequest\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12!\n" +
 	"\ffollow_epoch\x18\x02 \x01(\x04R\vfollowEpoch\x12\x1b\n" +
-	"\ttake_over\x18\x03 \x01(\tR\btakeOver\"\xc3\x02\n" +
+	"\ttake_over\x18\x03 \x01(\tR\btakeOver\"\xdf\x02\n" +
 	"\x0fWitnessResponse\x12\x17\n" +
 	"\aend_lsn\x18\x01 \x01(\x04R\x06endLsn\x12*\n" +
 	"\x11first_contact_lsn\x18\x02 \x01(\x04R\x0ffirstContactLsn\x12\x15\n" +
@@ -2195,7 +2203,9 @@ const file_everpage_v1_node_proto_rawDesc = "" +
 	"\x0fprimary_answers\x18\x06 \x01(\bR\x0eprimaryAnswers\x12\"\n" +
 	"\fasynchronous\x18\a \x01(\bR\fasynchronous\x12\x1a\n" +
 	"\bstandbys\x18\b \x03(\tR\bstandbys\x12\x1a\n" +
-	"\bpromoted\x18\t \x01(\tR\bpromotedB\n" +
+	"\bpromoted\x18\t \x01(\tR\bpromoted\x12\x1a\n" +
+	"\babstains\x18\n" +
+	" \x01(\bR\babstainsB\n" +
 	"\n" +
 	"\b_setting\"q\n" +
 	"\x0fFetchWALRequest\x12\x16\n" +

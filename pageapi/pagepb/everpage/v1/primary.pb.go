@@ -76,7 +76,6 @@ type PrimaryView_Phase int32
 
 const (
 	PrimaryView_PHASE_EMPTY       PrimaryView_Phase = 0 // there is no history, but perhaps that of a creation that must be repeated
-	PrimaryView_PHASE_SEEDED      PrimaryView_Phase = 1 // a new database awaits its first take-over
 	PrimaryView_PHASE_MANAGED     PrimaryView_Phase = 2 // a copy has made the primary
 	PrimaryView_PHASE_FOREIGN     PrimaryView_Phase = 3 // none has, or an attended take-over is pending
 	PrimaryView_PHASE_HANDED_OVER PrimaryView_Phase = 4 // none has, but one may succeed it
@@ -86,14 +85,12 @@ const (
 var (
 	PrimaryView_Phase_name = map[int32]string{
 		0: "PHASE_EMPTY",
-		1: "PHASE_SEEDED",
 		2: "PHASE_MANAGED",
 		3: "PHASE_FOREIGN",
 		4: "PHASE_HANDED_OVER",
 	}
 	PrimaryView_Phase_value = map[string]int32{
 		"PHASE_EMPTY":       0,
-		"PHASE_SEEDED":      1,
 		"PHASE_MANAGED":     2,
 		"PHASE_FOREIGN":     3,
 		"PHASE_HANDED_OVER": 4,
@@ -178,10 +175,11 @@ func (HoldLockResponse_Standing) EnumDescriptor() ([]byte, []int) {
 
 type PrimaryCopy struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`            // its machine and directory
-	Address       string                 `protobuf:"bytes,2,opt,name=address,proto3" json:"address,omitempty"`      // HOST:PORT of its server
-	Problem       string                 `protobuf:"bytes,3,opt,name=problem,proto3" json:"problem,omitempty"`      // why a spare could not take over
-	Forgotten     bool                   `protobuf:"varint,4,opt,name=forgotten,proto3" json:"forgotten,omitempty"` // the problem is a paused server whose take-over a recovery of the nodes has lost
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`                          // its machine and directory
+	Address       string                 `protobuf:"bytes,2,opt,name=address,proto3" json:"address,omitempty"`                    // HOST:PORT of its server
+	Problem       string                 `protobuf:"bytes,3,opt,name=problem,proto3" json:"problem,omitempty"`                    // why a spare could not take over
+	Forgotten     bool                   `protobuf:"varint,4,opt,name=forgotten,proto3" json:"forgotten,omitempty"`               // the problem is a paused server whose take-over a recovery of the nodes has lost
+	SendsWal      bool                   `protobuf:"varint,5,opt,name=sends_wal,json=sendsWal,proto3" json:"sends_wal,omitempty"` // false for release 0.8, which may only keep the lock that it has
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -240,6 +238,13 @@ func (x *PrimaryCopy) GetProblem() string {
 func (x *PrimaryCopy) GetForgotten() bool {
 	if x != nil {
 		return x.Forgotten
+	}
+	return false
+}
+
+func (x *PrimaryCopy) GetSendsWal() bool {
+	if x != nil {
+		return x.SendsWal
 	}
 	return false
 }
@@ -306,9 +311,13 @@ func (x *LockClaim) GetPeriodMs() int64 {
 }
 
 type PrimaryDirectory struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Id            string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
-	ShutdownLsn   uint64                 `protobuf:"varint,2,opt,name=shutdown_lsn,json=shutdownLsn,proto3" json:"shutdown_lsn,omitempty"` // its last checkpoint, if its server was shut down cleanly
+	state       protoimpl.MessageState `protogen:"open.v1"`
+	Id          string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	ShutdownLsn uint64                 `protobuf:"varint,2,opt,name=shutdown_lsn,json=shutdownLsn,proto3" json:"shutdown_lsn,omitempty"` // its last checkpoint, if its server was shut down cleanly
+	// The rest is set once a cluster has followed it.
+	Cluster       string `protobuf:"bytes,3,opt,name=cluster,proto3" json:"cluster,omitempty"` // the ID of the last one
+	Timeline      uint32 `protobuf:"varint,4,opt,name=timeline,proto3" json:"timeline,omitempty"`
+	ForkLsn       uint64 `protobuf:"varint,5,opt,name=fork_lsn,json=forkLsn,proto3" json:"fork_lsn,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -353,6 +362,27 @@ func (x *PrimaryDirectory) GetId() string {
 func (x *PrimaryDirectory) GetShutdownLsn() uint64 {
 	if x != nil {
 		return x.ShutdownLsn
+	}
+	return 0
+}
+
+func (x *PrimaryDirectory) GetCluster() string {
+	if x != nil {
+		return x.Cluster
+	}
+	return ""
+}
+
+func (x *PrimaryDirectory) GetTimeline() uint32 {
+	if x != nil {
+		return x.Timeline
+	}
+	return 0
+}
+
+func (x *PrimaryDirectory) GetForkLsn() uint64 {
+	if x != nil {
+		return x.ForkLsn
 	}
 	return 0
 }
@@ -435,9 +465,11 @@ type PrimaryView struct {
 	Replaced      []string               `protobuf:"bytes,6,rep,name=replaced,proto3" json:"replaced,omitempty"`   // those of the request that may be deleted
 	Refusal       string                 `protobuf:"bytes,7,opt,name=refusal,proto3" json:"refusal,omitempty"`     // why a creation or a take-over would be refused now
 	Order         *FailoverOrder         `protobuf:"bytes,8,opt,name=order,proto3" json:"order,omitempty"`
-	NeedsAttach   bool                   `protobuf:"varint,9,opt,name=needs_attach,json=needsAttach,proto3" json:"needs_attach,omitempty"` // the nodes were recovered, and do not stream
-	Unreachable   string                 `protobuf:"bytes,10,opt,name=unreachable,proto3" json:"unreachable,omitempty"`                    // why too few nodes stream from the holder's server
-	CarriedOut    string                 `protobuf:"bytes,11,opt,name=carried_out,json=carriedOut,proto3" json:"carried_out,omitempty"`    // the ID of the order, if any, for which the followed directory was made
+	Unreachable   string                 `protobuf:"bytes,10,opt,name=unreachable,proto3" json:"unreachable,omitempty"`                  // why too few nodes stream from the holder's server
+	CarriedOut    string                 `protobuf:"bytes,11,opt,name=carried_out,json=carriedOut,proto3" json:"carried_out,omitempty"`  // the ID of the order, if any, for which the followed directory was made
+	Deliver       string                 `protobuf:"bytes,12,opt,name=deliver,proto3" json:"deliver,omitempty"`                          // a directory of the request whose WAL the recovered nodes may lack
+	Awaited       []string               `protobuf:"bytes,13,rep,name=awaited,proto3" json:"awaited,omitempty"`                          // the machines that have yet to report to the recovered nodes
+	AcceptsWal    bool                   `protobuf:"varint,14,opt,name=accepts_wal,json=acceptsWal,proto3" json:"accepts_wal,omitempty"` // false for a node of release 0.8
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -528,13 +560,6 @@ func (x *PrimaryView) GetOrder() *FailoverOrder {
 	return nil
 }
 
-func (x *PrimaryView) GetNeedsAttach() bool {
-	if x != nil {
-		return x.NeedsAttach
-	}
-	return false
-}
-
 func (x *PrimaryView) GetUnreachable() string {
 	if x != nil {
 		return x.Unreachable
@@ -547,6 +572,27 @@ func (x *PrimaryView) GetCarriedOut() string {
 		return x.CarriedOut
 	}
 	return ""
+}
+
+func (x *PrimaryView) GetDeliver() string {
+	if x != nil {
+		return x.Deliver
+	}
+	return ""
+}
+
+func (x *PrimaryView) GetAwaited() []string {
+	if x != nil {
+		return x.Awaited
+	}
+	return nil
+}
+
+func (x *PrimaryView) GetAcceptsWal() bool {
+	if x != nil {
+		return x.AcceptsWal
+	}
+	return false
 }
 
 type FailoverOrder struct {
@@ -680,9 +726,7 @@ func (x *HoldLockRequest) GetSeed() uint64 {
 type HoldLockResponse struct {
 	state         protoimpl.MessageState    `protogen:"open.v1"`
 	Standing      HoldLockResponse_Standing `protobuf:"varint,1,opt,name=standing,proto3,enum=everpage.v1.HoldLockResponse_Standing" json:"standing,omitempty"`
-	Setting       string                    `protobuf:"bytes,2,opt,name=setting,proto3" json:"setting,omitempty"`   // for synchronous_standby_names; empty: as it is
-	Ordered       bool                      `protobuf:"varint,3,opt,name=ordered,proto3" json:"ordered,omitempty"`  // an administrator has ordered a failover
-	Password      string                    `protobuf:"bytes,4,opt,name=password,proto3" json:"password,omitempty"` // of the nodes' role, which a recovered cluster lacks
+	Ordered       bool                      `protobuf:"varint,3,opt,name=ordered,proto3" json:"ordered,omitempty"` // an administrator has ordered a failover
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -724,25 +768,11 @@ func (x *HoldLockResponse) GetStanding() HoldLockResponse_Standing {
 	return HoldLockResponse_STANDING_WITHHELD
 }
 
-func (x *HoldLockResponse) GetSetting() string {
-	if x != nil {
-		return x.Setting
-	}
-	return ""
-}
-
 func (x *HoldLockResponse) GetOrdered() bool {
 	if x != nil {
 		return x.Ordered
 	}
 	return false
-}
-
-func (x *HoldLockResponse) GetPassword() string {
-	if x != nil {
-		return x.Password
-	}
-	return ""
 }
 
 type ReleaseLockRequest struct {
@@ -921,6 +951,78 @@ func (*AttachHolderResponse) Descriptor() ([]byte, []int) {
 	return file_everpage_v1_primary_proto_rawDescGZIP(), []int{11}
 }
 
+type ConfirmRecoveryRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ConfirmRecoveryRequest) Reset() {
+	*x = ConfirmRecoveryRequest{}
+	mi := &file_everpage_v1_primary_proto_msgTypes[12]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ConfirmRecoveryRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ConfirmRecoveryRequest) ProtoMessage() {}
+
+func (x *ConfirmRecoveryRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_everpage_v1_primary_proto_msgTypes[12]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ConfirmRecoveryRequest.ProtoReflect.Descriptor instead.
+func (*ConfirmRecoveryRequest) Descriptor() ([]byte, []int) {
+	return file_everpage_v1_primary_proto_rawDescGZIP(), []int{12}
+}
+
+type ConfirmRecoveryResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ConfirmRecoveryResponse) Reset() {
+	*x = ConfirmRecoveryResponse{}
+	mi := &file_everpage_v1_primary_proto_msgTypes[13]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ConfirmRecoveryResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ConfirmRecoveryResponse) ProtoMessage() {}
+
+func (x *ConfirmRecoveryResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_everpage_v1_primary_proto_msgTypes[13]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ConfirmRecoveryResponse.ProtoReflect.Descriptor instead.
+func (*ConfirmRecoveryResponse) Descriptor() ([]byte, []int) {
+	return file_everpage_v1_primary_proto_rawDescGZIP(), []int{13}
+}
+
 type HandOverRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Cancel        bool                   `protobuf:"varint,1,opt,name=cancel,proto3" json:"cancel,omitempty"`
@@ -930,7 +1032,7 @@ type HandOverRequest struct {
 
 func (x *HandOverRequest) Reset() {
 	*x = HandOverRequest{}
-	mi := &file_everpage_v1_primary_proto_msgTypes[12]
+	mi := &file_everpage_v1_primary_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -942,7 +1044,7 @@ func (x *HandOverRequest) String() string {
 func (*HandOverRequest) ProtoMessage() {}
 
 func (x *HandOverRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_primary_proto_msgTypes[12]
+	mi := &file_everpage_v1_primary_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -955,7 +1057,7 @@ func (x *HandOverRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HandOverRequest.ProtoReflect.Descriptor instead.
 func (*HandOverRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_primary_proto_rawDescGZIP(), []int{12}
+	return file_everpage_v1_primary_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *HandOverRequest) GetCancel() bool {
@@ -973,7 +1075,7 @@ type HandOverResponse struct {
 
 func (x *HandOverResponse) Reset() {
 	*x = HandOverResponse{}
-	mi := &file_everpage_v1_primary_proto_msgTypes[13]
+	mi := &file_everpage_v1_primary_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -985,7 +1087,7 @@ func (x *HandOverResponse) String() string {
 func (*HandOverResponse) ProtoMessage() {}
 
 func (x *HandOverResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_primary_proto_msgTypes[13]
+	mi := &file_everpage_v1_primary_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -998,7 +1100,7 @@ func (x *HandOverResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HandOverResponse.ProtoReflect.Descriptor instead.
 func (*HandOverResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_primary_proto_rawDescGZIP(), []int{13}
+	return file_everpage_v1_primary_proto_rawDescGZIP(), []int{15}
 }
 
 type OrderFailoverRequest struct {
@@ -1010,7 +1112,7 @@ type OrderFailoverRequest struct {
 
 func (x *OrderFailoverRequest) Reset() {
 	*x = OrderFailoverRequest{}
-	mi := &file_everpage_v1_primary_proto_msgTypes[14]
+	mi := &file_everpage_v1_primary_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1022,7 +1124,7 @@ func (x *OrderFailoverRequest) String() string {
 func (*OrderFailoverRequest) ProtoMessage() {}
 
 func (x *OrderFailoverRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_primary_proto_msgTypes[14]
+	mi := &file_everpage_v1_primary_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1035,7 +1137,7 @@ func (x *OrderFailoverRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OrderFailoverRequest.ProtoReflect.Descriptor instead.
 func (*OrderFailoverRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_primary_proto_rawDescGZIP(), []int{14}
+	return file_everpage_v1_primary_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *OrderFailoverRequest) GetOrder() *FailoverOrder {
@@ -1053,7 +1155,7 @@ type OrderFailoverResponse struct {
 
 func (x *OrderFailoverResponse) Reset() {
 	*x = OrderFailoverResponse{}
-	mi := &file_everpage_v1_primary_proto_msgTypes[15]
+	mi := &file_everpage_v1_primary_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1065,7 +1167,7 @@ func (x *OrderFailoverResponse) String() string {
 func (*OrderFailoverResponse) ProtoMessage() {}
 
 func (x *OrderFailoverResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_primary_proto_msgTypes[15]
+	mi := &file_everpage_v1_primary_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1078,23 +1180,25 @@ func (x *OrderFailoverResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OrderFailoverResponse.ProtoReflect.Descriptor instead.
 func (*OrderFailoverResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_primary_proto_rawDescGZIP(), []int{15}
+	return file_everpage_v1_primary_proto_rawDescGZIP(), []int{17}
 }
 
 // PrimaryStatus is the part of a status that concerns the copies.
 type PrimaryStatus struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	View          *PrimaryView           `protobuf:"bytes,1,opt,name=view,proto3" json:"view,omitempty"`
-	Setting       string                 `protobuf:"bytes,2,opt,name=setting,proto3" json:"setting,omitempty"` // synchronous_standby_names
-	QuorumChanges bool                   `protobuf:"varint,3,opt,name=quorum_changes,json=quorumChanges,proto3" json:"quorum_changes,omitempty"`
-	Last          *Failover              `protobuf:"bytes,4,opt,name=last,proto3" json:"last,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state              protoimpl.MessageState `protogen:"open.v1"`
+	View               *PrimaryView           `protobuf:"bytes,1,opt,name=view,proto3" json:"view,omitempty"`
+	Setting            string                 `protobuf:"bytes,2,opt,name=setting,proto3" json:"setting,omitempty"` // the quorum, in the notation of synchronous_standby_names
+	QuorumChanges      bool                   `protobuf:"varint,3,opt,name=quorum_changes,json=quorumChanges,proto3" json:"quorum_changes,omitempty"`
+	Last               *Failover              `protobuf:"bytes,4,opt,name=last,proto3" json:"last,omitempty"`
+	SendsWal           bool                   `protobuf:"varint,5,opt,name=sends_wal,json=sendsWal,proto3" json:"sends_wal,omitempty"`                                // the primary's mount sends the WAL, and no node logs in to its server
+	OverriddenWalLevel string                 `protobuf:"bytes,6,opt,name=overridden_wal_level,json=overriddenWalLevel,proto3" json:"overridden_wal_level,omitempty"` // with which the server runs, because its configuration says minimal
+	unknownFields      protoimpl.UnknownFields
+	sizeCache          protoimpl.SizeCache
 }
 
 func (x *PrimaryStatus) Reset() {
 	*x = PrimaryStatus{}
-	mi := &file_everpage_v1_primary_proto_msgTypes[16]
+	mi := &file_everpage_v1_primary_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1106,7 +1210,7 @@ func (x *PrimaryStatus) String() string {
 func (*PrimaryStatus) ProtoMessage() {}
 
 func (x *PrimaryStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_primary_proto_msgTypes[16]
+	mi := &file_everpage_v1_primary_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1119,7 +1223,7 @@ func (x *PrimaryStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PrimaryStatus.ProtoReflect.Descriptor instead.
 func (*PrimaryStatus) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_primary_proto_rawDescGZIP(), []int{16}
+	return file_everpage_v1_primary_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *PrimaryStatus) GetView() *PrimaryView {
@@ -1150,6 +1254,20 @@ func (x *PrimaryStatus) GetLast() *Failover {
 	return nil
 }
 
+func (x *PrimaryStatus) GetSendsWal() bool {
+	if x != nil {
+		return x.SendsWal
+	}
+	return false
+}
+
+func (x *PrimaryStatus) GetOverriddenWalLevel() string {
+	if x != nil {
+		return x.OverriddenWalLevel
+	}
+	return ""
+}
+
 type Failover struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	From          string                 `protobuf:"bytes,1,opt,name=from,proto3" json:"from,omitempty"`
@@ -1162,7 +1280,7 @@ type Failover struct {
 
 func (x *Failover) Reset() {
 	*x = Failover{}
-	mi := &file_everpage_v1_primary_proto_msgTypes[17]
+	mi := &file_everpage_v1_primary_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1174,7 +1292,7 @@ func (x *Failover) String() string {
 func (*Failover) ProtoMessage() {}
 
 func (x *Failover) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_primary_proto_msgTypes[17]
+	mi := &file_everpage_v1_primary_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1187,7 +1305,7 @@ func (x *Failover) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Failover.ProtoReflect.Descriptor instead.
 func (*Failover) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_primary_proto_rawDescGZIP(), []int{17}
+	return file_everpage_v1_primary_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *Failover) GetFrom() string {
@@ -1228,7 +1346,7 @@ type MakePrimaryTokenRequest struct {
 
 func (x *MakePrimaryTokenRequest) Reset() {
 	*x = MakePrimaryTokenRequest{}
-	mi := &file_everpage_v1_primary_proto_msgTypes[18]
+	mi := &file_everpage_v1_primary_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1240,7 +1358,7 @@ func (x *MakePrimaryTokenRequest) String() string {
 func (*MakePrimaryTokenRequest) ProtoMessage() {}
 
 func (x *MakePrimaryTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_primary_proto_msgTypes[18]
+	mi := &file_everpage_v1_primary_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1253,7 +1371,7 @@ func (x *MakePrimaryTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MakePrimaryTokenRequest.ProtoReflect.Descriptor instead.
 func (*MakePrimaryTokenRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_primary_proto_rawDescGZIP(), []int{18}
+	return file_everpage_v1_primary_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *MakePrimaryTokenRequest) GetName() string {
@@ -1280,7 +1398,7 @@ type RedeemPrimaryTokenRequest struct {
 
 func (x *RedeemPrimaryTokenRequest) Reset() {
 	*x = RedeemPrimaryTokenRequest{}
-	mi := &file_everpage_v1_primary_proto_msgTypes[19]
+	mi := &file_everpage_v1_primary_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1292,7 +1410,7 @@ func (x *RedeemPrimaryTokenRequest) String() string {
 func (*RedeemPrimaryTokenRequest) ProtoMessage() {}
 
 func (x *RedeemPrimaryTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_primary_proto_msgTypes[19]
+	mi := &file_everpage_v1_primary_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1305,7 +1423,7 @@ func (x *RedeemPrimaryTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RedeemPrimaryTokenRequest.ProtoReflect.Descriptor instead.
 func (*RedeemPrimaryTokenRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_primary_proto_rawDescGZIP(), []int{19}
+	return file_everpage_v1_primary_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *RedeemPrimaryTokenRequest) GetSecret() string {
@@ -1326,19 +1444,23 @@ var File_everpage_v1_primary_proto protoreflect.FileDescriptor
 
 const file_everpage_v1_primary_proto_rawDesc = "" +
 	"\n" +
-	"\x19everpage/v1/primary.proto\x12\veverpage.v1\"s\n" +
+	"\x19everpage/v1/primary.proto\x12\veverpage.v1\"\x90\x01\n" +
 	"\vPrimaryCopy\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\x12\x18\n" +
 	"\aproblem\x18\x03 \x01(\tR\aproblem\x12\x1c\n" +
-	"\tforgotten\x18\x04 \x01(\bR\tforgotten\"n\n" +
+	"\tforgotten\x18\x04 \x01(\bR\tforgotten\x12\x1b\n" +
+	"\tsends_wal\x18\x05 \x01(\bR\bsendsWal\"n\n" +
 	"\tLockClaim\x12,\n" +
 	"\x04copy\x18\x01 \x01(\v2\x18.everpage.v1.PrimaryCopyR\x04copy\x12\x16\n" +
 	"\x06tenure\x18\x02 \x01(\tR\x06tenure\x12\x1b\n" +
-	"\tperiod_ms\x18\x03 \x01(\x03R\bperiodMs\"E\n" +
+	"\tperiod_ms\x18\x03 \x01(\x03R\bperiodMs\"\x96\x01\n" +
 	"\x10PrimaryDirectory\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12!\n" +
-	"\fshutdown_lsn\x18\x02 \x01(\x04R\vshutdownLsn\"\xcc\x02\n" +
+	"\fshutdown_lsn\x18\x02 \x01(\x04R\vshutdownLsn\x12\x18\n" +
+	"\acluster\x18\x03 \x01(\tR\acluster\x12\x1a\n" +
+	"\btimeline\x18\x04 \x01(\rR\btimeline\x12\x19\n" +
+	"\bfork_lsn\x18\x05 \x01(\x04R\aforkLsn\"\xcc\x02\n" +
 	"\x13WatchPrimaryRequest\x12,\n" +
 	"\x04copy\x18\x01 \x01(\v2\x18.everpage.v1.PrimaryCopyR\x04copy\x12B\n" +
 	"\apurpose\x18\x02 \x01(\x0e2(.everpage.v1.WatchPrimaryRequest.PurposeR\apurpose\x12?\n" +
@@ -1348,7 +1470,7 @@ const file_everpage_v1_primary_proto_rawDesc = "" +
 	"\fPURPOSE_LOOK\x10\x00\x12\x10\n" +
 	"\fPURPOSE_WAIT\x10\x01\x12\x11\n" +
 	"\rPURPOSE_LEAVE\x10\x02\x12\x10\n" +
-	"\fPURPOSE_HOLD\x10\x03\"\x98\x04\n" +
+	"\fPURPOSE_HOLD\x10\x03\"\xc4\x04\n" +
 	"\vPrimaryView\x124\n" +
 	"\x05phase\x18\x01 \x01(\x0e2\x1e.everpage.v1.PrimaryView.PhaseR\x05phase\x120\n" +
 	"\x06holder\x18\x02 \x01(\v2\x18.everpage.v1.PrimaryCopyR\x06holder\x120\n" +
@@ -1357,18 +1479,21 @@ const file_everpage_v1_primary_proto_rawDesc = "" +
 	"\tresumable\x18\x05 \x01(\tR\tresumable\x12\x1a\n" +
 	"\breplaced\x18\x06 \x03(\tR\breplaced\x12\x18\n" +
 	"\arefusal\x18\a \x01(\tR\arefusal\x120\n" +
-	"\x05order\x18\b \x01(\v2\x1a.everpage.v1.FailoverOrderR\x05order\x12!\n" +
-	"\fneeds_attach\x18\t \x01(\bR\vneedsAttach\x12 \n" +
+	"\x05order\x18\b \x01(\v2\x1a.everpage.v1.FailoverOrderR\x05order\x12 \n" +
 	"\vunreachable\x18\n" +
 	" \x01(\tR\vunreachable\x12\x1f\n" +
 	"\vcarried_out\x18\v \x01(\tR\n" +
-	"carriedOut\"g\n" +
+	"carriedOut\x12\x18\n" +
+	"\adeliver\x18\f \x01(\tR\adeliver\x12\x18\n" +
+	"\aawaited\x18\r \x03(\tR\aawaited\x12\x1f\n" +
+	"\vaccepts_wal\x18\x0e \x01(\bR\n" +
+	"acceptsWal\"[\n" +
 	"\x05Phase\x12\x0f\n" +
-	"\vPHASE_EMPTY\x10\x00\x12\x10\n" +
-	"\fPHASE_SEEDED\x10\x01\x12\x11\n" +
+	"\vPHASE_EMPTY\x10\x00\x12\x11\n" +
 	"\rPHASE_MANAGED\x10\x02\x12\x11\n" +
 	"\rPHASE_FOREIGN\x10\x03\x12\x15\n" +
-	"\x11PHASE_HANDED_OVER\x10\x04\"_\n" +
+	"\x11PHASE_HANDED_OVER\x10\x04\"\x04\b\x01\x10\x01J\x04\b\t\x10\n" +
+	"\"_\n" +
 	"\rFailoverOrder\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x14\n" +
 	"\x05force\x18\x02 \x01(\bR\x05force\x12\x16\n" +
@@ -1377,16 +1502,14 @@ const file_everpage_v1_primary_proto_rawDesc = "" +
 	"\x0fHoldLockRequest\x12,\n" +
 	"\x05claim\x18\x01 \x01(\v2\x16.everpage.v1.LockClaimR\x05claim\x12;\n" +
 	"\tdirectory\x18\x02 \x01(\v2\x1d.everpage.v1.PrimaryDirectoryR\tdirectory\x12\x12\n" +
-	"\x04seed\x18\x03 \x01(\x04R\x04seed\"\xef\x01\n" +
+	"\x04seed\x18\x03 \x01(\x04R\x04seed\"\xc5\x01\n" +
 	"\x10HoldLockResponse\x12B\n" +
 	"\bstanding\x18\x01 \x01(\x0e2&.everpage.v1.HoldLockResponse.StandingR\bstanding\x12\x18\n" +
-	"\asetting\x18\x02 \x01(\tR\asetting\x12\x18\n" +
-	"\aordered\x18\x03 \x01(\bR\aordered\x12\x1a\n" +
-	"\bpassword\x18\x04 \x01(\tR\bpassword\"G\n" +
+	"\aordered\x18\x03 \x01(\bR\aordered\"G\n" +
 	"\bStanding\x12\x15\n" +
 	"\x11STANDING_WITHHELD\x10\x00\x12\x11\n" +
 	"\rSTANDING_HELD\x10\x01\x12\x11\n" +
-	"\rSTANDING_LOST\x10\x02\"O\n" +
+	"\rSTANDING_LOST\x10\x02J\x04\b\x02\x10\x03J\x04\b\x04\x10\x05\"O\n" +
 	"\x12ReleaseLockRequest\x12\x16\n" +
 	"\x06tenure\x18\x01 \x01(\tR\x06tenure\x12!\n" +
 	"\fshutdown_lsn\x18\x02 \x01(\x04R\vshutdownLsn\"\x15\n" +
@@ -1394,18 +1517,22 @@ const file_everpage_v1_primary_proto_rawDesc = "" +
 	"\x13AttachHolderRequest\x12\x16\n" +
 	"\x06tenure\x18\x01 \x01(\tR\x06tenure\x12\x1a\n" +
 	"\bpassword\x18\x02 \x01(\tR\bpassword\"\x16\n" +
-	"\x14AttachHolderResponse\")\n" +
+	"\x14AttachHolderResponse\"\x18\n" +
+	"\x16ConfirmRecoveryRequest\"\x19\n" +
+	"\x17ConfirmRecoveryResponse\")\n" +
 	"\x0fHandOverRequest\x12\x16\n" +
 	"\x06cancel\x18\x01 \x01(\bR\x06cancel\"\x12\n" +
 	"\x10HandOverResponse\"H\n" +
 	"\x14OrderFailoverRequest\x120\n" +
 	"\x05order\x18\x01 \x01(\v2\x1a.everpage.v1.FailoverOrderR\x05order\"\x17\n" +
-	"\x15OrderFailoverResponse\"\xa9\x01\n" +
+	"\x15OrderFailoverResponse\"\xf8\x01\n" +
 	"\rPrimaryStatus\x12,\n" +
 	"\x04view\x18\x01 \x01(\v2\x18.everpage.v1.PrimaryViewR\x04view\x12\x18\n" +
 	"\asetting\x18\x02 \x01(\tR\asetting\x12%\n" +
 	"\x0equorum_changes\x18\x03 \x01(\bR\rquorumChanges\x12)\n" +
-	"\x04last\x18\x04 \x01(\v2\x15.everpage.v1.FailoverR\x04last\"c\n" +
+	"\x04last\x18\x04 \x01(\v2\x15.everpage.v1.FailoverR\x04last\x12\x1b\n" +
+	"\tsends_wal\x18\x05 \x01(\bR\bsendsWal\x120\n" +
+	"\x14overridden_wal_level\x18\x06 \x01(\tR\x12overriddenWalLevel\"c\n" +
 	"\bFailover\x12\x12\n" +
 	"\x04from\x18\x01 \x01(\tR\x04from\x12\x0e\n" +
 	"\x02to\x18\x02 \x01(\tR\x02to\x12\x19\n" +
@@ -1431,7 +1558,7 @@ func file_everpage_v1_primary_proto_rawDescGZIP() []byte {
 }
 
 var file_everpage_v1_primary_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_everpage_v1_primary_proto_msgTypes = make([]protoimpl.MessageInfo, 20)
+var file_everpage_v1_primary_proto_msgTypes = make([]protoimpl.MessageInfo, 22)
 var file_everpage_v1_primary_proto_goTypes = []any{
 	(WatchPrimaryRequest_Purpose)(0),  // 0: everpage.v1.WatchPrimaryRequest.Purpose
 	(PrimaryView_Phase)(0),            // 1: everpage.v1.PrimaryView.Phase
@@ -1448,14 +1575,16 @@ var file_everpage_v1_primary_proto_goTypes = []any{
 	(*ReleaseLockResponse)(nil),       // 12: everpage.v1.ReleaseLockResponse
 	(*AttachHolderRequest)(nil),       // 13: everpage.v1.AttachHolderRequest
 	(*AttachHolderResponse)(nil),      // 14: everpage.v1.AttachHolderResponse
-	(*HandOverRequest)(nil),           // 15: everpage.v1.HandOverRequest
-	(*HandOverResponse)(nil),          // 16: everpage.v1.HandOverResponse
-	(*OrderFailoverRequest)(nil),      // 17: everpage.v1.OrderFailoverRequest
-	(*OrderFailoverResponse)(nil),     // 18: everpage.v1.OrderFailoverResponse
-	(*PrimaryStatus)(nil),             // 19: everpage.v1.PrimaryStatus
-	(*Failover)(nil),                  // 20: everpage.v1.Failover
-	(*MakePrimaryTokenRequest)(nil),   // 21: everpage.v1.MakePrimaryTokenRequest
-	(*RedeemPrimaryTokenRequest)(nil), // 22: everpage.v1.RedeemPrimaryTokenRequest
+	(*ConfirmRecoveryRequest)(nil),    // 15: everpage.v1.ConfirmRecoveryRequest
+	(*ConfirmRecoveryResponse)(nil),   // 16: everpage.v1.ConfirmRecoveryResponse
+	(*HandOverRequest)(nil),           // 17: everpage.v1.HandOverRequest
+	(*HandOverResponse)(nil),          // 18: everpage.v1.HandOverResponse
+	(*OrderFailoverRequest)(nil),      // 19: everpage.v1.OrderFailoverRequest
+	(*OrderFailoverResponse)(nil),     // 20: everpage.v1.OrderFailoverResponse
+	(*PrimaryStatus)(nil),             // 21: everpage.v1.PrimaryStatus
+	(*Failover)(nil),                  // 22: everpage.v1.Failover
+	(*MakePrimaryTokenRequest)(nil),   // 23: everpage.v1.MakePrimaryTokenRequest
+	(*RedeemPrimaryTokenRequest)(nil), // 24: everpage.v1.RedeemPrimaryTokenRequest
 }
 var file_everpage_v1_primary_proto_depIdxs = []int32{
 	3,  // 0: everpage.v1.LockClaim.copy:type_name -> everpage.v1.PrimaryCopy
@@ -1472,7 +1601,7 @@ var file_everpage_v1_primary_proto_depIdxs = []int32{
 	2,  // 11: everpage.v1.HoldLockResponse.standing:type_name -> everpage.v1.HoldLockResponse.Standing
 	8,  // 12: everpage.v1.OrderFailoverRequest.order:type_name -> everpage.v1.FailoverOrder
 	7,  // 13: everpage.v1.PrimaryStatus.view:type_name -> everpage.v1.PrimaryView
-	20, // 14: everpage.v1.PrimaryStatus.last:type_name -> everpage.v1.Failover
+	22, // 14: everpage.v1.PrimaryStatus.last:type_name -> everpage.v1.Failover
 	15, // [15:15] is the sub-list for method output_type
 	15, // [15:15] is the sub-list for method input_type
 	15, // [15:15] is the sub-list for extension type_name
@@ -1491,7 +1620,7 @@ func file_everpage_v1_primary_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_everpage_v1_primary_proto_rawDesc), len(file_everpage_v1_primary_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   20,
+			NumMessages:   22,
 			NumExtensions: 0,
 			NumServices:   0,
 		},
