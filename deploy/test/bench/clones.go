@@ -319,13 +319,18 @@ func (b *bench) pgbench(ctx context.Context, s *pgtest.Server, script string, ra
 	if err != nil {
 		return err
 	}
-	m := tps.FindStringSubmatch(out)
-	if m == nil {
-		return fmt.Errorf("pgbench tells no rate: %s", out)
-	}
-	rate, err := strconv.ParseFloat(m[1], 64)
+	rate, err := rateIn(out)
 	*rates = append(*rates, rate)
 	return err
+}
+
+// rateIn returns the transactions a second that pgbench has printed.
+func rateIn(output string) (float64, error) {
+	m := tps.FindStringSubmatch(output)
+	if m == nil {
+		return 0, fmt.Errorf("pgbench has printed no rate: %s", output)
+	}
+	return strconv.ParseFloat(m[1], 64)
 }
 
 // clonesUnderLoad runs pgbench on the data directories of a mounted clone and of the plain one, in turns. Only one of them is in memory at a time.

@@ -6,6 +6,7 @@ import (
 	"context"
 	"fmt"
 	"path/filepath"
+	"strings"
 	"sync"
 	"time"
 
@@ -23,6 +24,11 @@ type servedCluster struct {
 // serveCluster starts nodes and their object store below dir. Their settings are the defaults, except for args, which
 // every node gets.
 func (b *bench) serveCluster(ctx context.Context, dir string, nodes int, args ...string) (*servedCluster, error) {
+	return b.serveClusterOf(ctx, nodetest.Config{Binary: b.everpage, Args: args}, dir, nodes)
+}
+
+// serveClusterOf is serveCluster with a configuration for all nodes.
+func (b *bench) serveClusterOf(ctx context.Context, all nodetest.Config, dir string, nodes int) (*servedCluster, error) {
 	c := &servedCluster{}
 	for i := range nodes {
 		name := nodeName(i)
@@ -30,7 +36,9 @@ func (b *bench) serveCluster(ctx context.Context, dir string, nodes int, args ..
 		if i > 0 {
 			own = append(own, "--join", c.nodes[0].Address())
 		}
-		n, err := b.serve(ctx, b.everpage, filepath.Join(dir, name), nil, append(own, args...)...)
+		config := all
+		config.Args = append(own, all.Args...)
+		n, err := b.serveWith(ctx, config, filepath.Join(dir, name))
 		if err != nil {
 			c.kill()
 			return nil, fmt.Errorf("%s: %w", name, err)
@@ -45,6 +53,15 @@ func (b *bench) serveCluster(ctx context.Context, dir string, nodes int, args ..
 func objectsIn(dir string) string { return filepath.Join(dir, "objects") }
 
 func nodeName(index int) string { return fmt.Sprintf("node%02d", index+1) }
+
+// addresses returns the value of --server for all nodes.
+func (c *servedCluster) addresses() string {
+	var all []string
+	for _, n := range c.nodes {
+		all = append(all, n.Address())
+	}
+	return strings.Join(all, ",")
+}
 
 func (c *servedCluster) kill() {
 	for _, n := range c.nodes {

@@ -7,7 +7,6 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"strings"
 	"syscall"
 	"time"
 
@@ -183,11 +182,7 @@ func (b *bench) withManaged(ctx context.Context, nodes int, disk string, run fun
 	if err != nil {
 		return err
 	}
-	var servers []string
-	for _, n := range m.cluster.nodes {
-		servers = append(servers, n.Address())
-	}
-	if err := m.addCopies(ctx, b.everpage, dir, "--server", strings.Join(servers, ","), "--disk", disk); err != nil {
+	if err := m.addCopies(ctx, b.everpage, dir, "--server", m.cluster.addresses(), "--disk", disk); err != nil {
 		return err
 	}
 	return run(m)
@@ -199,7 +194,7 @@ func (m *managedPair) addCopies(ctx context.Context, binary, dir string, args ..
 		return err
 	}
 	for i := range 2 {
-		address, err := freeAddress()
+		address, err := freeAddress("127.0.0.1")
 		if err != nil {
 			return err
 		}
@@ -214,13 +209,14 @@ func (m *managedPair) addCopies(ctx context.Context, binary, dir string, args ..
 	return nil
 }
 
-func freeAddress() (string, error) {
+// freeAddress returns an address on a host, with a port that is free on this machine.
+func freeAddress(host string) (string, error) {
 	port, err := pgtest.HoldPort("127.0.0.1")
 	if err != nil {
 		return "", err
 	}
 	defer port.Release()
-	return fmt.Sprint("127.0.0.1:", port.Number), nil
+	return fmt.Sprint(host, ":", port.Number), nil
 }
 
 func (m *managedPair) close() (err error) {

@@ -90,6 +90,7 @@ var parts = []part{
 	{name: "mounts", title: "Primaries and replicas on mounts", run: (*bench).mounts},
 	{name: "replica", title: "A small replica", run: (*bench).replica},
 	{name: "primary", title: "A primary on a small disk", run: (*bench).smallPrimary},
+	{name: "flush", title: "Commits of a primary on the nodes", run: (*bench).flush},
 	{name: "failover", title: "Failover", run: (*bench).failover},
 	{name: "reader", title: "A reader of a small primary", run: (*bench).reader},
 	{name: "moves", title: "A hundred moves", run: (*bench).moves},
@@ -147,7 +148,7 @@ func run(ctx context.Context) (err error) {
 	isQuick := flag.Bool("quick", false, "use small sizes and 3 runs, which takes minutes instead of hours")
 	runs := flag.Int("runs", 0, "number of repetitions of each measurement (default 5, 3 with -quick)")
 	only := flag.String("only", "", "comma-separated parts: cost, wide, growth, ingest (small and images), node, pages, spread, latency, rereplicate, "+
-		"sources, clones, mounts, replica, primary, failover, reader, moves, miss, rows, deleted, job, nofuse, import, store, branches, scale, files, outgrow, large (default: all but growth, scale, files, outgrow and large)")
+		"sources, clones, mounts, replica, primary, flush, failover, reader, moves, miss, rows, deleted, job, nofuse, import, store, branches, scale, files, outgrow, large (default: all but growth, scale, files, outgrow and large)")
 	binary := flag.String("binary", "", "everpage binary to measure (default: build this checkout)")
 	share := flag.Float64("share", 0, "`fraction` of the full size and duration of the parts cost, wide, growth, pages, spread, latency, primary, reader, moves, miss, nofuse, import, store and files (default 1, 0.1 with -quick)")
 	profiles := flag.String("profiles", "", "`directory` for CPU profiles of the node in those parts, named PART-STEP-*.pprof")
@@ -162,7 +163,7 @@ func run(ctx context.Context) (err error) {
 	pageOnly := flag.Bool("page-only", false, "generate -page without measuring")
 	onlyStep := flag.String("step", "", "`name` of the only step to measure: asynchronous, synchronous, reload or readable in the part latency; "+
 		"rest, ingest, latest, kill, cold, echo or heavy in the part pages; "+
-		"6 or 12 (nodes) in the part spread")
+		"6 or 12 (nodes) in the part spread; loopback or delay in the part flush")
 	mount := mountFlags()
 	pagesNodes := flag.String("pages-nodes", "1,3,6,12", "comma-separated `sizes` of the clusters in the part pages")
 	flag.Parse()

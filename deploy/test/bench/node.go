@@ -25,15 +25,22 @@ type served struct {
 }
 
 // serve starts a node whose settings are the defaults, except for args.
-func (b *bench) serve(ctx context.Context, binary, dir string, env []string, args ...string) (n *served, err error) {
+func (b *bench) serve(ctx context.Context, binary, dir string, env []string, args ...string) (*served, error) {
+	return b.serveWith(ctx, nodetest.Config{Binary: binary, Env: env, Args: args}, dir)
+}
+
+// serveWith starts a node with its data below dir.
+func (b *bench) serveWith(ctx context.Context, config nodetest.Config, dir string) (n *served, err error) {
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return nil, err
 	}
-	n = &served{b: b, binary: binary}
+	n = &served{b: b, binary: config.Binary}
 	if n.http, err = pgtest.HoldPort("127.0.0.1"); err != nil {
 		return nil, err
 	}
-	n.Node, err = nodetest.Start(ctx, nodetest.Config{Binary: binary, Data: filepath.Join(dir, "data"), Env: env, Args: append(n.httpArgs(), args...)})
+	config.Data = filepath.Join(dir, "data")
+	config.Args = append(n.httpArgs(), config.Args...)
+	n.Node, err = nodetest.Start(ctx, config)
 	return n, err
 }
 

@@ -74,7 +74,7 @@ func (p *patroniPair) configure(ctx context.Context) error {
 	}
 	var free [6]string
 	for i := range free {
-		free[i], err = freeAddress()
+		free[i], err = freeAddress("127.0.0.1")
 		if err != nil {
 			return err
 		}
