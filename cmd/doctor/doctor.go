@@ -122,7 +122,7 @@ func checks(r *Report) []check {
 		{"primary", "the " + followed(r) + " is attached and correctly configured", primary, primaryUnchecked, nil, ofSource},
 		{"base backup", "commits do not wait for a base backup", heldCommits, nil, backupHoldsCommits, ofSource},
 		{"commits", "the primary has all commits of its predecessors", leftBehind, nil, hasLeftBehind, ofSource},
-		{"slots", "the " + followed(r) + " retains WAL for the nodes, within a limit", slots, slotsUnchecked, nil, ofSource},
+		{"slots", "the " + followed(r) + " retains WAL for the nodes, within a limit", slots, slotsUnchecked, usesSlots, ofSource},
 		{"disk", "the nodes have enough free disk space", disks, disksUnchecked, nil, ofBoth},
 		{"object store", "all nodes reach the object store, and it has the required capabilities", objectStore, storeUnchecked, nil, ofSource},
 		{"secrets", "no password is known to be exposed", exposedSecrets, nil, hasExposedSecret, ofSource},

@@ -109,7 +109,7 @@ func (m mount) mismatchFault() Fault {
 	if m.Report.Problem != "" { // a base backup would copy a corrupt page
 		f.Cure = "first see to the failure that the mount reports; if that leaves its pages as they are, " + f.Cure
 	}
-	if m.Report.Role != "branch" {
+	if m.Report.Role != "branch" && !(m.isManaged() && sendsWAL(m.deployment)) { // whose steps end with a take-over
 		f.Cure += " After that: " + m.replacement()
 	}
 	return f

@@ -17,6 +17,11 @@ func isManaged(r *Report) bool {
 	return r.Status.GetPrimary().GetView().GetPhase() == pb.PrimaryView_PHASE_MANAGED
 }
 
+// sendsWAL reports whether the primary's mount sends the WAL, so that the nodes have neither a login nor slots there.
+func sendsWAL(r *Report) bool { return r.Status.GetPrimary().GetSendsWal() }
+
+func usesSlots(r *Report) bool { return !sendsWAL(r) }
+
 // pausedPrimary replaces the advice for a server that does not respond, which is to restore it.
 func pausedPrimary() Fault {
 	return Fault{

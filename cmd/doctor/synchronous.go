@@ -7,6 +7,7 @@ import (
 	"strconv"
 	"strings"
 
+	"everpage/cmd/internal/advice"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 )
 
@@ -60,6 +61,9 @@ func setStandbyNames(setting string) string {
 
 // newHistory returns the steps that start a new history. The nodes refuse that while commits wait for them.
 func newHistory(r *Report) string {
+	if sendsWAL(r) {
+		return advice.NewHistoryOfManaged + "."
+	}
 	attach := "everpage attach CONNINFO --new-history --wait"
 	if followed(r) == "standby" {
 		attach += " --from-standby"

@@ -45,17 +45,17 @@ func newPrimary(g *globals) *cobra.Command {
 is kept within --disk (96MB or more), however large the database is; only temporary files, unlogged
 tables and WAL that slots retain can exceed that. The same command on another machine is a spare:
 it waits with an empty directory, and takes over when the primary stops or its machine falls
-silent. Commits wait for a majority of the nodes, so no confirmed commit is lost.
+silent. Each flush of the WAL waits for a majority of the nodes, so no confirmed commit is lost.
 
 With --create, a source without a database gets an empty one. The role postgres gets the password of
 --password-file, or else a new one in DIR/password. An existing primary is succeeded only after
 "everpage history hand-over". The nodes need an object store.
 
 The command prints a URL with which clients find the primary. Options after -- go to postgres. It
-sets synchronous_standby_names itself. On SIGTERM it shuts the server down, and a spare gets its
-settings, replication slots and statistics. After a crash those slots, the statistics, unlogged rows
-and asynchronous commits may be lost. While no majority of the nodes confirms this machine as the
-primary, its server is paused.
+sets fsync, wal_sync_method and synchronous_standby_names itself. On SIGTERM it shuts the server
+down, and a spare gets its settings, replication slots and statistics. After a crash those slots,
+the statistics, unlogged rows and asynchronous commits may be lost. While no majority of the nodes
+confirms this machine as the primary, its server is paused.
 
 DIR must be empty or absent at first. DIR/data is the data directory; do not start or stop a server
 there yourself. As root, the command runs the server as postgres.`,
@@ -77,7 +77,7 @@ there yourself. As root, the command runs the server as postgres.`,
 	}
 	f := c.Flags()
 	values.SizeVar(f, &p.machine.Disk, "disk", "`size` that the data directory stays within")
-	f.StringVar(&p.machine.Address, "advertise", "", "`host:port` at which the nodes and the clients reach this machine's server")
+	f.StringVar(&p.machine.Address, "advertise", "", "`host:port` at which the clients reach this machine's server")
 	f.BoolVar(&p.create, "create", false, "create an empty database if the source has none")
 	f.StringVar(&p.machine.PasswordFile, "password-file", "", "with --create: `file` with the password of the role postgres")
 	f.StringVar(&p.tokenFile, "token-file", "", "`file` with the line of \"everpage cert token\", in place of --tls-cert")

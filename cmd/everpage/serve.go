@@ -165,7 +165,7 @@ one, 2 GB or 1/16, whichever is more. --wal-keep-size is limited to 1/16 of the 
 	f.StringSliceVar(&localRoles, "local-roles", localRoles, "`ACCOUNT=ROLE` pairs for accounts on this machine, which need no certificate; root and the node's own account have all privileges")
 	f.StringVar(&key, "gossip-key", "", "`key` that encrypts gossip and is required to join: 16, 24 or 32 bytes in hex or base64")
 	f.StringVar(&keyFile, "gossip-key-file", "", "`file` with the gossip key")
-	values.SpanVar(f, &c.DeadAfter, "dead-after", "`duration` after which other nodes take over the shards of an unreachable node")
+	values.SpanVar(f, &c.DeadAfter, "dead-after", "`duration` after which other nodes take over the shards of an unreachable node, and its place in a quorum")
 	values.SpanVar(f, &c.SlotGrace, "slot-grace", "`duration` after which the unused replication slot of a node is dropped")
 	f.IntVar(&c.Direct, "direct", c.Direct, "`number` of nodes that stream WAL directly from the primary; the others receive it from them")
 	f.IntVar(&c.Replicas, "replicas", 0, "`number` of replicas of each shard; used only when the cluster is created (default: one per node, at most 3)")

@@ -22,7 +22,7 @@ func (s *server) corruptionProblem(m pageapi.Mount) string {
 	}
 	remedy := "create it again"
 	if m.Role == pageapi.MountPrimary {
-		remedy = advice.For(advice.Facts{OnlyNodes: true, OnlyServer: m.Mismatch != ""}, advice.Setup{Limit: m.LimitBytes})
+		remedy = advice.For(advice.Facts{OnlyNodes: true, OnlyServer: m.Mismatch != ""}, advice.Setup{Limit: m.LimitBytes, Managed: s.dir.Disposable()})
 	}
 	if source := s.Origin.Source; source != pageapi.DefaultSource {
 		remedy = hint.For(source, remedy)

@@ -42,7 +42,11 @@ func Choose(f Facts) []Way {
 type Setup struct {
 	Limit      int64  // of the primary's disk; 0 if it has none
 	NewHistory string // the steps that start one; empty for the plain command
+	Managed    bool   // "everpage primary" runs the primary
 }
+
+// NewHistoryOfManaged is Setup.NewHistory for "everpage primary", whose server gives the nodes no base backup.
+const NewHistoryOfManaged = `follow "A new history" in docs/reference/automatic-failover.md`
 
 // For returns the steps of the ways that Choose allows.
 func For(f Facts, s Setup) string {
@@ -59,6 +63,9 @@ func For(f Facts, s Setup) string {
 func (s Setup) steps(way Way) string {
 	switch way {
 	case TakeOver:
+		if s.Managed {
+			return `to continue from the nodes' data, run "everpage history fail-over"`
+		}
 		return "to continue from the nodes' data, stop the server, run " + s.takeOver() + ", and start the server there"
 	case NewHistory:
 		if s.NewHistory != "" {

@@ -10,6 +10,7 @@ import (
 	"everpage/cluster"
 	"everpage/cluster/command"
 	"everpage/cluster/fsm"
+	"everpage/cmd/internal/advice"
 	"everpage/cmd/node/internal/follow"
 	"everpage/pageapi"
 	"everpage/wal/pg"
@@ -97,7 +98,8 @@ func (c *Coordinator) CheckNoSender() error {
 	if s.Follow.Sender == "" || !c.hasHolder(s) || fsm.IsAttendedPending(s) {
 		return nil
 	}
-	return follow.StateErrorf(`"everpage primary" runs the primary on %s, and the nodes store its WAL; stop that command first, on the spares too`, s.Primary.Lock.Name)
+	return follow.StateErrorf(`"everpage primary" runs the primary on %s, and the nodes store its WAL; stop that command first, on the spares too. `+
+		"To start a new history, %s", s.Primary.Lock.Name, advice.NewHistoryOfManaged)
 }
 
 // HoldLock renews the lock, or acquires it without a take-over, for a directory or for the system identifier of a seed. ordered says

@@ -13,6 +13,7 @@ import (
 	"everpage/cluster"
 	"everpage/cluster/command"
 	"everpage/cluster/fsm"
+	"everpage/cmd/internal/advice"
 	"everpage/cmd/node/internal/host"
 	"everpage/cmd/node/internal/succession"
 	"everpage/wal/pg"
@@ -179,6 +180,8 @@ func planAttach(s *cluster.State, st target, p applicant, conninfo string, kind 
 	switch {
 	case st.Sender != "" && !same:
 		return step, StateErrorf(`"everpage primary" runs this source, and %s is another server; to follow both, add --source with a new name`, where)
+	case st.Sender != "" && server.Timeline == st.Timeline && newHistory:
+		return step, StateErrorf(`the server of "everpage primary" cannot give the nodes a base backup; %s`, advice.NewHistoryOfManaged)
 	case st.Sender != "" && server.Timeline == st.Timeline:
 		return step, StateErrorf(`the server at %s is that of "everpage primary", or its standby, and the nodes get its WAL from its mount`, where)
 	case !same && st.Conninfo != "" && stream.WithoutPassword(st.Conninfo) != stream.WithoutPassword(conninfo):
