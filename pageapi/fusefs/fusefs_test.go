@@ -90,6 +90,13 @@ func newFixture(t *testing.T) *fixture {
 // create writes an overlay of format 1, and mounts it.
 func (f *fixture) create(t *testing.T) *fixture {
 	t.Helper()
+	f.write(t)
+	f.mount(t)
+	return f
+}
+
+func (f *fixture) write(t *testing.T) {
+	t.Helper()
 	for _, dir := range []string{".everpage/pages", "base/5", "global", "pg_wal"} {
 		must(t, os.MkdirAll(f.local(dir), 0o700))
 	}
@@ -105,8 +112,6 @@ func (f *fixture) create(t *testing.T) *fixture {
 	} {
 		must(t, os.WriteFile(f.local(".everpage/"+name), []byte(content), 0o600))
 	}
-	f.mount(t)
-	return f
 }
 
 func (f *fixture) mount(t *testing.T) {
