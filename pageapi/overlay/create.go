@@ -61,7 +61,13 @@ func writeMeta(d disk, control, origin []byte, owner *datadir.Owner) error {
 
 // Finish returns the second half of Create: it writes the other files, and last the list of relations.
 func Finish(ctx context.Context, t *datadir.Tree, dir string, owner *datadir.Owner) error {
-	if err := datadir.Write(ctx, t.Rest(), dir, datadir.WriteOptions{Owner: owner, Unsynced: true}); err != nil {
+	origin, err := ReadOrigin(dir)
+	if err != nil {
+		return err
+	}
+	// Each flush of a disposable overlay searches the rest of its segment, except for the holes.
+	o := datadir.WriteOptions{Owner: owner, Unsynced: true, Sparse: origin.IsDisposable()}
+	if err := datadir.Write(ctx, t.Rest(), dir, o); err != nil {
 		return err
 	}
 	if owner == nil {
