@@ -10,7 +10,7 @@ import (
 	"sync"
 	"time"
 
-	"everpage/cmd/internal/walsender"
+	"everpage/cmd/walsender"
 	"everpage/pageapi"
 	"everpage/pageapi/overlay"
 	"everpage/pageapi/walproto"

@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"everpage/cmd/inquiry"
-	"everpage/cmd/internal/walsender"
+	"everpage/cmd/walsender"
 	"everpage/pageapi/overlay"
 	"everpage/wal"
 	"everpage/wal/live"

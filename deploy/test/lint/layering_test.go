@@ -40,7 +40,7 @@ func TestLayersAreOrdered(t *testing.T) {
 
 // partsOfCmd are the directories of cmd, lowest first.
 var partsOfCmd = []string{
-	"cmd/internal", "cmd/sortorder", "cmd/inquiry", "cmd/node", "cmd/clone", "cmd/mountserver", "cmd/replay", "cmd/rows", "cmd/target",
+	"cmd/internal", "cmd/sortorder", "cmd/inquiry", "cmd/walsender", "cmd/node", "cmd/clone", "cmd/mountserver", "cmd/replay", "cmd/rows", "cmd/target",
 	"cmd/takeover", "cmd/endpoint", "cmd/prove", "cmd/storecopy", "cmd/attachwait", "cmd/primary", "cmd/doctor", "cmd/console", "cmd/everpage",
 }
 
@@ -159,10 +159,10 @@ var may = map[string][]string{
 	"cmd/everpage/internal/routine": {"pageapi", "pageapi/pagepb", "wal/pg"},
 	"cmd/sortorder":                 {"pageapi/datadir", "pageapi/pgcatalog", "wal/pg"},
 	"cmd/internal/shutdownfiles":    {"wal/pg", "wal/stream"},
-	"cmd/internal/walsender":        {"pageapi/walproto", "wal", "wal/pg", "wal/retry"},
+	"cmd/walsender":                 {"pageapi/walproto", "wal", "wal/pg", "wal/retry"},
 	"cmd/inquiry":                   {"wal/pg", "wal/retry", "wal/stream"},
 	"cmd/internal/restorecmd":       {"wal"},
-	"cmd/mountserver":               {"cmd/inquiry", "pageapi/walproto", "wal", "wal/live", "wal/stream", "cluster/pki", "cmd/clone", "pageapi", "pageapi/datadir", "pageapi/fusefs", "pageapi/overlay", "wal/disk", "wal/pg", "wal/retry"},
+	"cmd/mountserver":               {"cmd/inquiry", "cmd/walsender", "pageapi/walproto", "wal", "wal/live", "wal/stream", "cluster/pki", "cmd/clone", "pageapi", "pageapi/datadir", "pageapi/fusefs", "pageapi/overlay", "wal/disk", "wal/pg", "wal/retry"},
 	"cmd/replay":                    {"cluster/link", "cmd/clone", "pageapi/datadir", "pageapi/pgcatalog", "redo", "wal", "wal/disk", "wal/heap", "wal/pg", "wal/retry", "wal/stream"},
 	"cmd/internal/sources":          {"cluster/fsm", "pageapi", "pageapi/pagepb"},
 	"cmd/endpoint/sqlproxy":         {"pageapi/datadir", "wal/pg"},
