@@ -115,6 +115,9 @@ func (w *world) recoverCluster() {
 	}
 	w.diskLost = false
 	w.forgetCluster(false)
+	for _, s := range w.sources {
+		s.managed.noteRecovery()
+	}
 	w.allSetBack.Store(false)
 	cfg := w.settings
 	cfg.Recover = true
@@ -128,7 +131,6 @@ func (w *world) recoverCluster() {
 	defer reconnecting.Stop()
 	w.makeToken()
 	for _, s := range w.sources {
-		s.managed.findForgotten()
 		s.startClient()
 	}
 }

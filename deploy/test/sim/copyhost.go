@@ -6,7 +6,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -37,10 +39,11 @@ type copyHost struct {
 type directory struct {
 	*takeOver
 	host   *copyHost
-	forced bool // an administrator has accepted the loss of commits
+	forced bool   // the script has accepted the loss of commits
+	secret string // the ID of its mount
 
-	command   *takeover.TakeOver // only the copy's goroutine uses it
-	forgotten atomic.Bool        // the nodes were recovered from a store that lacked its take-over
+	isGone  bool                   // recovered nodes cannot count on it; only the script's goroutine uses that
+	cluster atomic.Pointer[string] // the ID of the last one that has followed it, or nil
 
 	shutdown atomic.Uint64 // the checkpoint with which its server has ended, or 0
 	sealed   atomic.Uint64 // the same, once it is durable
@@ -52,10 +55,13 @@ type directory struct {
 type copyProcess struct {
 	*copyHost
 	network *simnet.Host
+	servers []string            // the addresses of the nodes
+	nodes   map[string]*machine // by those
 	cancel  context.CancelFunc
 	done    chan struct{}
 
-	terminated bool // by the script
+	terminated bool   // by the script
+	unmount    func() // ends the last mount; only the copy's goroutine uses it
 
 	state  sync.Mutex // guards the following
 	killed bool
@@ -87,23 +93,29 @@ func (h *copyHost) start() {
 	ctx, cancel := context.WithCancel(s.w.ctx)
 	p := &copyProcess{copyHost: h, network: s.w.network.Host(h.ip), cancel: cancel, done: make(chan struct{})}
 	h.process = p
-	servers := addresses(s.w.machines)
+	p.unmount = func() {}
+	p.servers = addresses(s.w.machines)
+	p.nodes = map[string]*machine{}
+	for _, m := range s.w.machines {
+		p.nodes[m.address()] = m
+	}
 	options := primary.Options{
 		Name: h.name, Address: h.ip + serverPort, Period: primary.DefaultPeriod, Machine: p, Log: s.w.log.With("at", h.name),
-		Connect:  func() (*pageapi.Client, error) { return p.connect(servers) },
+		Connect:  p.connect,
 		Announce: func(primary.Announcement) {},
 	}
 	h.managed.processes.Go(func() {
 		defer close(p.done)
+		defer func() { p.unmount() }()
 		err := primary.Run(ctx, options)
 		options.Log.Info("SIM copy exited", "error", err) // heal starts it again, as a service manager would
 	})
 }
 
-func (p *copyProcess) connect(servers []string) (*pageapi.Client, error) {
+func (p *copyProcess) connect() (*pageapi.Client, error) {
 	s := p.managed.source
 	dialer := &link.Dialer{Network: p.network, Plain: func(string) bool { return s.w.isInsecure }, Own: s.w.copyCertificate.Load}
-	client, err := pageapi.NewClientWith(servers, dialer)
+	client, err := pageapi.NewClientWith(p.servers, dialer)
 	if err == nil {
 		client.UseSource(s.name)
 	}
@@ -115,6 +127,13 @@ func (h *copyHost) terminate() {
 	if h.isRunning() {
 		h.process.terminated = true
 		h.process.cancel()
+	}
+}
+
+// terminateServer is terminate, but only while a server runs.
+func (h *copyHost) terminateServer() {
+	if server := h.lastServer(); server != nil && !server.hasExited() {
+		h.terminate()
 	}
 }
 
@@ -142,8 +161,12 @@ func (h *copyHost) kill() {
 func (h *copyHost) loseDisk() {
 	h.crash()
 	h.mu.Lock()
-	defer h.mu.Unlock()
+	for _, d := range h.directories {
+		d.isGone = true
+	}
 	h.directories = nil
+	h.mu.Unlock()
+	h.managed.excuseUndeliverable()
 }
 
 func (h *copyHost) crashServer() {
@@ -230,7 +253,11 @@ func (p *copyProcess) Directories() (list []primary.Directory, _ error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for _, d := range p.directories {
-		list = append(list, primary.Directory{ID: d.id, Shutdown: pg.LSN(d.sealed.Load())})
+		listed := primary.Directory{ID: d.id, Shutdown: pg.LSN(d.sealed.Load())}
+		if cluster := d.cluster.Load(); cluster != nil {
+			listed.Cluster, listed.Timeline, listed.Fork = *cluster, d.timeline, d.restore.Fork()
+		}
+		list = append(list, listed)
 	}
 	return list, nil
 }
@@ -266,6 +293,7 @@ func (p *copyProcess) Deliver(_ context.Context, id string) (pg.LSN, error) {
 
 // Retire implements primary.Machine.
 func (p *copyProcess) Retire(_ context.Context, id string) error {
+	p.unmount()
 	time.Sleep(time.Second) // for the disk
 	d := p.directory(id)
 	if err := p.proceed(); err != nil || d == nil {
@@ -276,7 +304,7 @@ func (p *copyProcess) Retire(_ context.Context, id string) error {
 }
 
 // Write implements primary.Machine.
-func (p *copyProcess) Write(ctx context.Context, command *takeover.TakeOver, _ string, at pageapi.Position) error {
+func (p *copyProcess) Write(ctx context.Context, command *takeover.TakeOver, mountID string, at pageapi.Position) error {
 	m := p.managed
 	t := &takeOver{source: m.source, id: command.ID, ip: p.ip, fence: command.Fence}
 	if command.HasTarget {
@@ -290,8 +318,9 @@ func (p *copyProcess) Write(ctx context.Context, command *takeover.TakeOver, _ s
 	if err := p.proceed(); err != nil {
 		return err
 	}
-	d := &directory{takeOver: t, host: p.copyHost, forced: m.isForced(command.Order), command: command}
+	d := &directory{takeOver: t, host: p.copyHost, forced: m.isForced(command.Order), secret: mountID}
 	t.successor = t.newSuccessor(newAddress)
+	t.successor.Mount(p.checkClient)
 	m.source.servers.add(t.successor)
 	m.add(d)
 	p.mu.Lock()
@@ -300,8 +329,44 @@ func (p *copyProcess) Write(ctx context.Context, command *takeover.TakeOver, _ s
 	return nil
 }
 
+// checkClient requires that only its own machine connects to a server. It may run in any goroutine.
+func (h *copyHost) checkClient(client net.Addr) {
+	if !strings.HasPrefix(client.String(), h.ip+":") {
+		h.managed.source.w.failf("%s has connected to the server of %s", client, h.name)
+	}
+}
+
 // Start implements primary.Machine.
-func (p *copyProcess) Start(_ context.Context, id, setting string) (primary.Server, error) {
+func (p *copyProcess) Start(_ context.Context, id string) (primary.Server, error) {
+	d, err := p.open(id)
+	if err != nil {
+		return nil, err
+	}
+	mount, err := p.mount(d)
+	if err != nil {
+		return nil, err
+	}
+	p.state.Lock()
+	defer p.state.Unlock()
+	if p.killed {
+		return nil, errKilled
+	}
+	d.successor.Pause() // until its first flush has ended
+	if err := d.successor.Restart(p.network); err != nil {
+		return nil, err
+	}
+	d.shutdown.Store(0)
+	d.sealed.Store(0)
+	d.mayLag.Store(false)
+	ctx, cancel := context.WithCancel(d.source.w.ctx)
+	server := &copyServer{process: p, directory: d, mount: mount, exited: make(chan struct{}), interrupt: cancel}
+	p.server = server
+	p.managed.processes.Go(func() { server.run(ctx) })
+	return server, nil
+}
+
+// open returns a directory that must exist, once the machine is not frozen.
+func (p *copyProcess) open(id string) (*directory, error) {
 	if err := p.proceed(); err != nil {
 		return nil, err
 	}
@@ -309,24 +374,36 @@ func (p *copyProcess) Start(_ context.Context, id, setting string) (primary.Serv
 	if d == nil {
 		return nil, fmt.Errorf("directory %s does not exist", id)
 	}
-	d.stored.Store(d.command.Stored)
-	server := &copyServer{process: p, directory: d, exited: make(chan struct{})}
-	server.Require(setting)
-	p.state.Lock()
-	defer p.state.Unlock()
-	if p.killed {
-		return nil, errKilled
-	}
-	if err := d.successor.Restart(p.network); err != nil {
+	return d, nil
+}
+
+// mount sends the WAL of a directory until p.unmount is called.
+func (p *copyProcess) mount(d *directory) (*copyMount, error) {
+	client, err := p.connect()
+	if err != nil {
 		return nil, err
 	}
-	d.successor.Continue()
-	d.shutdown.Store(0)
-	d.sealed.Store(0)
-	d.mayLag.Store(false)
-	d.answers.Store(true)
-	p.server = server
-	return server, nil
+	mount := p.newMount(d, client)
+	ctx, cancel := context.WithCancel(d.source.w.ctx)
+	var sending sync.WaitGroup
+	sending.Go(func() {
+		defer client.Close()
+		_ = mount.sender.Run(ctx) // the next flush fails with it
+	})
+	p.unmount = func() {
+		cancel()
+		sending.Wait()
+	}
+	return mount, nil
+}
+
+// DeliverWAL implements primary.Machine.
+func (p *copyProcess) DeliverWAL(ctx context.Context, pages *pageapi.Client, id string) error {
+	d, err := p.open(id)
+	if err != nil {
+		return err
+	}
+	return p.newMount(d, pages).deliver(ctx)
 }
 
 // Remove implements primary.Machine.

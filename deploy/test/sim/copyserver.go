@@ -3,38 +3,73 @@ package sim
 // This file has the server that a copy of "everpage primary" supervises.
 
 import (
-	"regexp"
-	"strconv"
-	"strings"
+	"context"
 	"sync"
 	"time"
+
+	"everpage/wal/pg"
 )
 
 // safeLateness is within the margin that the primary lock leaves for clocks.
 const safeLateness = time.Second
 
+// serverPhase is how far a server has come.
+type serverPhase int
+
+const (
+	serverStarting serverPhase = iota // the nodes lack the WAL that it has found, so it admits no client
+	serverServing
+	serverStopping
+)
+
 // copyServer is one run of a directory's server. It implements primary.Server.
 type copyServer struct {
 	process   *copyProcess
 	directory *directory
+	mount     *copyMount
 	exited    chan struct{}
+	interrupt context.CancelFunc // ends run
 
-	mu       sync.Mutex
-	pauseAt  time.Time // zero unless the command has paused it
-	stopping bool
+	mu         sync.Mutex
+	phase      serverPhase
+	pauseAt    time.Time // zero unless the command has paused it
+	checkpoint pg.LSN    // of its shutdown, or 0
 }
 
-var quorumSetting = regexp.MustCompile(`^ANY (\d+) \("(.*)"\)$`)
-
-// Require implements primary.Server.
-func (s *copyServer) Require(setting string) {
-	if s.process.proceed() != nil || setting == "" || setting == s.directory.successor.Synchronous() {
-		return
+// run flushes whatever the server writes, until that exits. It does so if a flush fails, and after that of its shutdown checkpoint.
+func (s *copyServer) run(ctx context.Context) {
+	defer s.exit()
+	for {
+		flushed, err := s.mount.flush(ctx)
+		if err != nil {
+			s.directory.source.w.log.Info("SIM flush failed", "at", s.process.name, "error", err)
+			return
+		}
+		if isLast := s.noteFlush(flushed); isLast {
+			return
+		}
+		select {
+		case <-ctx.Done():
+			return
+		case <-s.directory.successor.Written():
+		}
 	}
-	parts := quorumSetting.FindStringSubmatch(setting)
-	quorum, err := strconv.Atoi(parts[1])
-	s.directory.source.w.must(err)
-	s.directory.successor.SetSynchronous(quorum, strings.Split(parts[2], `", "`)...)
+}
+
+// noteFlush reports whether a flush has completed the shutdown.
+func (s *copyServer) noteFlush(flushed pg.LSN) (isLast bool) {
+	defer s.apply()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	switch {
+	case s.hasExited():
+	case s.phase == serverStarting:
+		s.phase = serverServing
+	case s.phase == serverStopping && flushed > s.checkpoint:
+		s.directory.shutdown.Store(uint64(s.checkpoint))
+		return true
+	}
+	return false
 }
 
 // Pause implements primary.Server.
@@ -64,7 +99,7 @@ func (s *copyServer) setPause(at time.Time) {
 	s.apply()
 }
 
-// apply pauses the server if the command has done so, or its machine is frozen. Otherwise it lets it continue.
+// apply pauses the server if the command has done so, its machine is frozen, or it is starting. Otherwise it lets it continue.
 func (s *copyServer) apply() {
 	isFrozen := s.process.isFrozen()
 	s.mu.Lock()
@@ -72,38 +107,35 @@ func (s *copyServer) apply() {
 	if s.hasExited() {
 		return
 	}
-	isPaused := isFrozen || (!s.pauseAt.IsZero() && !time.Now().Before(s.pauseAt))
+	isPaused := isFrozen || s.phase == serverStarting || (!s.pauseAt.IsZero() && !time.Now().Before(s.pauseAt))
 	if isPaused {
 		s.directory.successor.Pause()
 	} else {
 		s.directory.successor.Continue()
 	}
-	s.directory.answers.Store(!isPaused && !s.stopping)
+	s.directory.answers.Store(!isPaused && s.phase == serverServing)
 }
 
-// ShutDown implements primary.Server.
+// ShutDown implements primary.Server. A server that is still starting writes no checkpoint.
 func (s *copyServer) ShutDown() {
-	if s.process.proceed() != nil || !s.beginShutdown() {
+	if s.process.proceed() != nil {
 		return
 	}
-	s.apply()
-	go func() {
-		for !s.hasExited() && (s.process.isFrozen() || !s.directory.successor.IsDelivered()) {
-			time.Sleep(50 * time.Millisecond)
-		}
+	if !s.beginShutdown() {
 		s.exit()
-	}()
+	}
+	s.apply()
 }
 
 func (s *copyServer) beginShutdown() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.hasExited() {
+	if s.hasExited() || s.phase != serverServing {
 		return false
 	}
-	s.stopping = true
+	s.phase = serverStopping
 	s.pauseAt = time.Time{}
-	s.directory.shutdown.Store(uint64(s.directory.successor.BeginShutdown()))
+	s.checkpoint = s.directory.successor.BeginShutdown()
 	return true
 }
 
@@ -122,6 +154,7 @@ func (s *copyServer) exit() {
 	}
 	s.directory.successor.Stop()
 	s.directory.answers.Store(false)
+	s.interrupt()
 	close(s.exited)
 }
 

@@ -1,6 +1,7 @@
 package sim
 
-// This file lists the events of scripts. NODES is a comma-separated list of node1 to node7, leader, follower and all.
+// This file lists the events of scripts. NODES is a comma-separated list of node1 to node7, leader, follower and all, or
+// member for one that is in the quorum of "everpage primary".
 // COPIES is one of copy1 and so on, holder, spares and copies. HOSTS may have both kinds, primary and client.
 // An event that concerns a source takes source=NAME.
 //
@@ -15,6 +16,8 @@ var faults = map[string]func(*world, *arguments){
 	"lose-disk": eachMachine((*machine).loseDisk), // NODES: crash, and lose the data directory
 	"set-back":  (*world).setBack,                 // NODES: kill, and restart from the last snapshot
 	"recover":   (*world).recoverEvent,            // lose all nodes, and start node1 with --recover
+
+	"damage-spool": (*world).damageSpool, // NODES [how=truncate|corrupt|delete]: kill, and lose the newest WAL
 
 	"start-empty":     (*world).startEmpty,     // NODE: lose-disk, then run it for a while without --join
 	"second-instance": (*world).secondInstance, // run a copy of the only node beside it, until that exits
@@ -154,7 +157,8 @@ var commands = map[string]func(*world, *arguments) error{
 	"start-successor": (*world).startSuccessor, // NAME [address=new|same|both]: and attach it, unless the address is the same
 	"give-back":       (*world).giveBack,       // NAME [via=NODES] [background]
 
-	"fail-over": (*world).orderFailover, // [force] [target]: the target is the same commit as keep
+	"fail-over": (*world).orderFailover,   // [force] [target]: the target is the same commit as keep
+	"resume":    (*world).confirmRecovery, // without the machines that have not reported to recovered nodes
 
 	"issue":  (*world).issue,  // NAME ROLE: a certificate
 	"revoke": (*world).revoke, // NAME
@@ -204,6 +208,7 @@ var queries = map[string]func(*world, *arguments) []string{
 	"ack-delay":      (*world).printDelay,
 	"take-overs":     (*world).printTakeOvers,
 	"copies":         (*world).printCopies,
+	"quorum":         (*world).printQuorum,
 	"warnings":       (*world).printWarnings,
 }
 

@@ -178,7 +178,13 @@ func (g *generator) round() {
 		kinds = append(kinds, g.setAllDisksBack)
 	}
 	if g.copies > 0 {
-		kinds = append(kinds, g.minority, g.minority, g.loseAllDisks)
+		kinds = append(kinds, g.minority, g.minority, g.loseAllDisks, g.missFailovers, g.missFailovers)
+	}
+	if g.copies > 0 && g.nodes >= 3 && !g.fewDirect {
+		kinds = append(kinds, g.damageSpool, g.damageSpool, g.damageSpool)
+	}
+	if g.copies > 0 && g.nodes >= 5 && !g.fewDirect {
+		kinds = append(kinds, g.loseTwoMembers, g.loseTwoMembers, g.loseTwoMembers)
 	}
 	if g.hasStore && !g.trims {
 		kinds = append(kinds, g.setStoreBack)
@@ -339,10 +345,10 @@ func (g *generator) networkFault() {
 func (g *generator) primaryFault() {
 	source := g.source()
 	switch kind := g.IntN(8); {
-	case kind == 0:
-		g.add("drop-slots%s%s", choose(g, "", " invalidate"), source)
 	case g.isManaged(source):
 		g.copyFault()
+	case kind == 0:
+		g.add("drop-slots%s%s", choose(g, "", " invalidate"), source)
 	case kind == 1:
 		g.add("stop-primary%s", source)
 	default:

@@ -71,3 +71,66 @@ func (g *generator) minority() {
 	}
 	g.add("await-commit 3m")
 }
+
+// damageSpool is a round in which a node loses WAL. The only other node with the last commits is often down.
+func (g *generator) damageSpool() {
+	nodes := g.Perm(g.nodes)
+	if g.oneIn(2) {
+		nodes = g.Perm(3) // the first quorum
+	}
+	damaged, lagging, other := nodes[0]+1, nodes[1]+1, nodes[2]+1
+	g.add("heal")
+	g.add("busy")
+	g.add("partition node%d all,copies", lagging)
+	g.add("commit %d", choose(g, 3, 30))
+	g.add("wait %s", choose(g, "15ms", "300ms", "6s"))
+	if !g.oneIn(3) {
+		g.add("%s holder", choose(g, "crash-copy", "kill-copy", "lose-copy"))
+		g.add("crash node%d", other)
+	}
+	g.add("damage-spool node%d how=%s", damaged, choose(g, "truncate", "truncate", "corrupt", "delete"))
+	g.add("mend-network")
+	g.add("start node%d", damaged)
+	g.add("mend-copies")
+	g.add("wait %s", choose(g, "2s", "25s", "25s"))
+	g.turmoil()
+}
+
+// loseTwoMembers is a round in which the quorum replaces a dead member, and so outlasts a second one.
+func (g *generator) loseTwoMembers() {
+	g.add("heal")
+	g.add("busy")
+	g.add("crash member")
+	g.add("wait 6m")
+	g.add("crash member")
+	g.add("await-commit 3m")
+	g.copyFault()
+	g.add("mend-network")
+	g.add("mend-copies")
+	g.add("await-commit 3m")
+}
+
+// missFailovers is a round in which the nodes are recovered from an object store that was down during some failovers.
+func (g *generator) missFailovers() {
+	g.add("heal")
+	g.add("busy")
+	g.add("try backup")
+	g.add("store all hangs")
+	for range 1 + g.IntN(3) {
+		g.copyFault()
+		g.add("mend-network")
+		g.add("mend-copies")
+		g.add("await-commit 3m")
+	}
+	if g.oneIn(2) {
+		g.copyFault()
+	}
+	g.add("recover")
+	if g.oneIn(3) {
+		g.add("wait 30s")
+		g.add("try resume")
+	}
+	if g.oneIn(2) {
+		g.turmoil()
+	}
+}

@@ -58,6 +58,7 @@ func (w *world) heal() {
 		s.mayLackFork = false
 		if s.managed != nil {
 			s.managed.mayBeRefused = false
+			clear(s.managed.undelivered)
 		}
 		s.stopOtherServers()
 		s.startClient()

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"everpage/deploy/test/sim/simpg"
+	"everpage/wal/pg"
 )
 
 // ledger records what the cluster has promised about the commits of one source. It knows only what the primary and
@@ -113,6 +114,18 @@ func (l *ledger) hasCopy(commit *simpg.Commit) bool {
 	defer l.mu.Unlock()
 	e := l.entryOf(commit)
 	return len(e.copies) > 0 || e.replicated || e.stored
+}
+
+// newestStoredTimeline returns the highest one of which the object store is said to have a commit, or 0.
+func (l *ledger) newestStoredTimeline() (newest pg.TimelineID) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for _, e := range l.entries {
+		if e.stored {
+			newest = max(newest, e.Timeline)
+		}
+	}
+	return newest
 }
 
 // loseCopies forgets what a node has acknowledged.

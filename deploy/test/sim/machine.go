@@ -43,7 +43,8 @@ type machine struct {
 	snapshot string   // of data; empty if there is none
 	process  *process // nil unless running
 
-	removable atomic.Bool // the operator has tried to remove the node
+	removable atomic.Bool  // the operator has tried to remove the node
+	losses    atomic.Int64 // how often it has lost what it had acknowledged
 }
 
 // process is a node under a service manager, which starts it again if it fails before it is up.
@@ -237,6 +238,7 @@ func (m *machine) erase() {
 }
 
 func (m *machine) forgetCopies() {
+	m.losses.Add(1)
 	for _, s := range m.w.sources {
 		s.ledger.loseCopies(m.name)
 		s.managed.allowRefusal() // a quorum may have a single node

@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strconv"
 	"strings"
 	"sync"
 	"time"
@@ -15,6 +16,7 @@ import (
 	"everpage/deploy/test/sim/simpg"
 	"everpage/pageapi"
 	pb "everpage/pageapi/pagepb/everpage/v1"
+	"everpage/wal/pg"
 )
 
 // managed has the copies of a source. Only the script's goroutine uses the fields before mu.
@@ -27,18 +29,21 @@ type managed struct {
 	mayBeRefused bool
 	refusedSince time.Time // while there is no holder
 	followed     int       // take-overs
-	// lost has the commits of forgotten take-overs. They were only on nodes that have all lost their disks.
-	lost map[*simpg.Commit]bool
+
+	// See managedlosses.go for these.
+	handedOver  pg.TimelineID          // of the server before the first directory, which stays down
+	undelivered map[*simpg.Commit]bool // they precede a recovery since the cluster last healed
+	lost        map[*simpg.Commit]bool // they need not survive
 
 	mu          sync.Mutex
 	directories []*directory // all that were written, oldest first
-	forced      []string     // the IDs of such orders
+	forced      []string     // the IDs of the script's orders that accept the loss of commits
 }
 
 // manage starts copies, and hands the primary over to them.
 func (w *world) manage(a *arguments) {
 	s := a.source()
-	m := &managed{source: s, lost: map[*simpg.Commit]bool{}}
+	m := &managed{source: s, handedOver: s.primary().Timeline(), undelivered: map[*simpg.Commit]bool{}, lost: map[*simpg.Commit]bool{}}
 	for i := range a.number(a.option("copies", "2")) {
 		ip := fmt.Sprintf("127.79.%d.%d", slices.Index(w.sources, s)+1, i+1)
 		m.hosts = append(m.hosts, &copyHost{managed: m, name: fmt.Sprint("copy", i+1), ip: ip})
@@ -130,7 +135,7 @@ func (m *managed) close() {
 // orderFailover is "everpage history fail-over". It does not wait.
 func (w *world) orderFailover(a *arguments) error {
 	m := a.managed()
-	order := &pb.FailoverOrder{Force: a.flag("force")}
+	order := &pb.FailoverOrder{Id: rand.Text(), Force: a.flag("force")}
 	if a.flag("target") {
 		_, at, err := m.source.newestReadable()
 		if err != nil {
@@ -138,16 +143,15 @@ func (w *world) orderFailover(a *arguments) error {
 		}
 		order.Branch, order.Lsn = at.Branch, uint64(at.LSN)
 	}
-	return m.order(order)
-}
-
-func (m *managed) order(order *pb.FailoverOrder) error {
-	order.Id = rand.Text()
 	if order.Force || order.Lsn != 0 {
 		m.mu.Lock()
 		m.forced = append(m.forced, order.Id)
 		m.mu.Unlock()
 	}
+	return m.order(order)
+}
+
+func (m *managed) order(order *pb.FailoverOrder) error {
 	return m.source.w.admin(m.source.name, func(ctx context.Context, admin pb.AdminServiceClient) error {
 		_, err := admin.OrderFailover(ctx, &pb.OrderFailoverRequest{Order: order})
 		return err
@@ -187,10 +191,8 @@ func (m *managed) view() (view *pb.PrimaryView, err error) {
 	return view, err
 }
 
-// settle is a part of heal. It returns nil once the nodes follow a holder's server. The operator only overrides a lasting
-// refusal that the faults justify.
+// settle is a part of heal. It returns nil once the nodes follow a holder's server.
 func (m *managed) settle() error {
-	const patience = 90 * time.Second
 	m.restart()
 	view, err := m.view()
 	if err != nil {
@@ -199,16 +201,8 @@ func (m *managed) settle() error {
 	if err := m.restartForgotten(view); err != nil {
 		return err
 	}
-	if view.NeedsAttach && view.Holder != nil && view.Followed == "" {
-		return errors.Join(errors.New("the recovered nodes do not know the successor's address"), m.attachHolder(view.Holder.Name))
-	}
-	if view.Holder != nil || view.Refusal == "" {
-		m.refusedSince = time.Time{}
-	} else if m.refusedSince.IsZero() {
-		m.refusedSince = time.Now()
-	} else if m.mayBeRefused && time.Since(m.refusedSince) > patience && view.Order == nil {
-		m.source.w.log.Info("SIM overriding a refusal", "refusal", view.Refusal)
-		return errors.Join(errors.New(view.Refusal), m.order(&pb.FailoverOrder{Force: true}))
+	if err := m.overrideRefusal(view); err != nil {
+		return err
 	}
 	i := slices.IndexFunc(m.allDirectories(), func(d *directory) bool { return d.id == view.Followed })
 	if view.Holder == nil || view.Order != nil || i < 0 {
@@ -219,6 +213,71 @@ func (m *managed) settle() error {
 	m.check()
 	m.source.current.Store(followed.successor)
 	return nil
+}
+
+// restartForgotten follows the advice of doctor for a copy that has reported only after a recovery had ended without it.
+func (m *managed) restartForgotten(view *pb.PrimaryView) error {
+	for _, spare := range view.Spares {
+		if spare.Forgotten {
+			m.hostsNamed(spare.Name)[0].terminateServer()
+			return fmt.Errorf("%s runs a forgotten server", spare.Name)
+		}
+	}
+	return nil
+}
+
+// overrideRefusal forces a failover after a lasting refusal that the faults justify. It returns nil if it did nothing.
+func (m *managed) overrideRefusal(view *pb.PrimaryView) error {
+	const patience = 90 * time.Second
+	switch {
+	case view.Holder != nil || view.Refusal == "":
+		m.refusedSince = time.Time{}
+	case m.refusedSince.IsZero():
+		m.refusedSince = time.Now()
+	case m.mayBeRefused && time.Since(m.refusedSince) > patience && view.Order == nil:
+		m.source.w.log.Info("SIM overriding a refusal", "refusal", view.Refusal)
+		m.excuseUncopied()
+		return errors.Join(errors.New(view.Refusal), m.order(&pb.FailoverOrder{Id: rand.Text(), Force: true}))
+	}
+	return nil
+}
+
+// confirmRecovery is "everpage history resume". It gives up what only the awaited machines have.
+func (w *world) confirmRecovery(a *arguments) error {
+	m := a.managed()
+	view, err := m.view()
+	if err != nil {
+		return err
+	}
+	for _, d := range m.allDirectories() {
+		if slices.Contains(view.Awaited, d.host.name) {
+			d.isGone = true
+		}
+	}
+	m.excuseUndeliverable()
+	return w.admin(m.source.name, func(ctx context.Context, admin pb.AdminServiceClient) error {
+		_, err := admin.ConfirmRecovery(ctx, &pb.ConfirmRecoveryRequest{})
+		return err
+	})
+}
+
+// member returns a running node of the quorum, if there is one.
+func (m *managed) member() []*machine {
+	w := m.source.w
+	status, _ := w.status(m.source.name) // the event then does not apply
+	for _, node := range w.machinesIn(running) {
+		if strings.Contains(status.GetPrimary().GetSetting(), strconv.Quote(node.name)) {
+			return []*machine{node}
+		}
+	}
+	return nil
+}
+
+// printQuorum prints the nodes for which commits wait.
+func (w *world) printQuorum(a *arguments) []string {
+	status, err := w.status(a.managed().source.name)
+	w.must(err)
+	return []string{fmt.Sprintf("quorum: %s; changes: %t", status.Primary.Setting, status.Primary.QuorumChanges)}
 }
 
 // awaitCommit requires that some server confirms a new commit in time.
@@ -256,7 +315,9 @@ func (m *managed) check() {
 		if d.replaced == nil {
 			d.replaced = s.current.Swap(d.successor)
 			m.followed++
-			s.ledger.fork(d.restore.Last)
+			if d.forced || len(m.lost) > 0 { // otherwise the history has no gap
+				s.ledger.fork(d.restore.Last)
+			}
 			s.w.log.Info("SIM successor is followed", "id", d.id, "timeline", d.timeline, "after", describe(d.restore.Last))
 		}
 		if d.forced {

@@ -133,7 +133,7 @@ func (a *arguments) source() *source {
 	return a.w.sources[i]
 }
 
-// machines reads a comma-separated list of node names, "leader", "follower" and "all".
+// machines reads a comma-separated list of node names, "leader", "follower", "member" and "all".
 func (a *arguments) machines() []*machine {
 	var list []*machine
 	for name := range strings.SplitSeq(a.next(), ",") {
@@ -180,6 +180,8 @@ func (w *world) machinesNamed(name string) []*machine {
 		return w.machines
 	case "leader":
 		return []*machine{w.leader()}
+	case "member":
+		return (&arguments{w: w}).managed().member()
 	case "follower":
 		leader := w.leader()
 		others := slices.DeleteFunc(w.machinesIn(running), func(m *machine) bool { return m == leader })
@@ -187,7 +189,7 @@ func (w *world) machinesNamed(name string) []*machine {
 	}
 	i := slices.IndexFunc(w.machines, func(m *machine) bool { return m.name == name })
 	if i < 0 {
-		w.failf("unknown node %q: use node1 to node%d, leader, follower or all", name, len(w.machines))
+		w.failf("unknown node %q: use node1 to node%d, leader, follower, member or all", name, len(w.machines))
 	}
 	return []*machine{w.machines[i]}
 }

@@ -164,5 +164,4 @@ func (w *world) dropSlots(a *arguments) {
 		_ = drop(slot.Name) // a node may have dropped it meanwhile
 	}
 	s.ledger.allowGap()
-	s.managed.allowRefusal()
 }

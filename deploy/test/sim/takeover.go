@@ -246,12 +246,6 @@ func (t *takeOver) newSuccessor(where placement) *server {
 		s.w.failf("unknown address %q; see events.go", where)
 	}
 	options := simpg.Options{Flushed: s.ledger.acknowledge}
-	if m := s.managed; m != nil {
-		options.Flushed = func(node string, c *simpg.Commit) {
-			s.ledger.acknowledge(node, c)
-			m.checkSoleAnswer(c)
-		}
-	}
 	options.Reported = func(flushed pg.LSN) {
 		if flushed > t.restore.Fork() { // a node that only compares the WAL before the fork has not decided yet
 			p.followed.Store(true)

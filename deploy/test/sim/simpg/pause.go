@@ -47,7 +47,7 @@ func (c *session) awaitContinue() {
 }
 
 // BeginShutdown disconnects all clients but the standbys, and returns the shutdown checkpoint that it writes. The caller
-// stops the server once IsDelivered is true. The result is 0 if the server is stopped.
+// stops the server once the nodes have that. The result is 0 if the server is stopped.
 func (s *Server) BeginShutdown() pg.LSN {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -119,8 +119,8 @@ func (s *Server) writeCheckpoint() {
 	s.wal.add(wal.RmXLOG, xlogCheckpointOnline, checkpoint.Encode(major))
 }
 
-// Checkpoint writes a checkpoint, and removes the segments before it that no slot holds. Nothing else removes WAL. It
-// does nothing while the server is stopped.
+// Checkpoint writes a checkpoint, and removes the segments before it that no slot or mount holds. Nothing else removes WAL.
+// It does nothing while the server is stopped.
 func (s *Server) Checkpoint() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -133,6 +133,9 @@ func (s *Server) Checkpoint() {
 		if slot.restart != 0 {
 			needed = min(needed, slot.restart)
 		}
+	}
+	if s.mount != nil {
+		needed = min(needed, max(s.mount.archived, 1)-1)
 	}
 	s.oldest = max(s.oldest, segmentSize.Floor(needed))
 	s.wakeSenders()

@@ -63,6 +63,8 @@ type Server struct {
 	quorum      int
 	synchronous []string
 	waiting     []*Commit // not yet acknowledged, oldest first
+
+	mount *mounted // nil unless "everpage primary" runs it
 }
 
 // Start starts a server at step 0. The caller must stop it. Commit 0 lies at the end of a base backup, so it is readable
@@ -145,6 +147,9 @@ func (s *Server) accept(listener net.Listener) {
 			return
 		}
 		s.mu.Lock()
+		if s.mount != nil {
+			s.mount.connected(conn.RemoteAddr())
+		}
 		if s.listener == listener {
 			go s.newSession(conn).run()
 		} else {

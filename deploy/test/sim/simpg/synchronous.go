@@ -40,7 +40,7 @@ func (s *Server) synchronousStandbyNames() string {
 
 // acknowledge releases the commits that a quorum of the connected standbys has flushed.
 func (s *Server) acknowledge() {
-	for len(s.waiting) > 0 {
+	for s.mount == nil && len(s.waiting) > 0 {
 		commit := s.waiting[0]
 		var names []string
 		for _, c := range s.sessions {

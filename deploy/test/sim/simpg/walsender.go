@@ -43,11 +43,17 @@ func (s *Server) wakeSenders() {
 	for _, c := range s.sessions {
 		c.wake()
 	}
+	if s.mount != nil {
+		signal(s.mount.written)
+	}
 }
 
-func (c *session) wake() {
+func (c *session) wake() { signal(c.moreWAL) }
+
+// signal makes a channel with a buffer of one ready.
+func signal(c chan<- struct{}) {
 	select {
-	case c.moreWAL <- struct{}{}:
+	case c <- struct{}{}:
 	default:
 	}
 }

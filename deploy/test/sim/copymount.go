@@ -1,0 +1,88 @@
+package sim
+
+// This file does for a simulated directory what package mountserver does for a real one. The sender of its WAL is the real one.
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"sync"
+	"time"
+
+	"everpage/cmd/inquiry"
+	"everpage/cmd/walsender"
+	"everpage/pageapi"
+	"everpage/pageapi/walproto"
+	"everpage/wal/pg"
+	"everpage/wal/retry"
+	"everpage/wal/stream"
+)
+
+// copyMount sends the WAL of a directory. It outlasts its server, and is not paused with that.
+type copyMount struct {
+	process   *copyProcess
+	directory *directory
+	sender    *walsender.Sender
+	tap       *walTap
+}
+
+func (p *copyProcess) newMount(d *directory, client *pageapi.Client) *copyMount {
+	m := &copyMount{process: p, directory: d, tap: newWALTap(client, d, p.nodes)}
+	history := d.successor.History()
+	m.sender = walsender.New(walsender.Options{
+		Hello: walproto.Hello{Source: client.Source(), Secret: d.secret, Timeline: history.Timeline, History: history.Format()},
+		WAL:   d.successor.Server, End: d.successor.End(), Nodes: m.tap, Log: d.source.w.log.With("at", p.name),
+		Followed: m.markFollowed, Answer: m.answer,
+	})
+	return m
+}
+
+func (m *copyMount) markFollowed(cluster string) error {
+	if err := m.process.proceed(); err != nil {
+		return err
+	}
+	m.directory.cluster.Store(&cluster)
+	return nil
+}
+
+// answer logs in to the server from its own machine.
+func (m *copyMount) answer(ctx context.Context, question json.RawMessage) (json.RawMessage, error) {
+	server := m.directory.successor
+	via := stream.Connector{Network: m.process.network}
+	conn, err := via.Connect(ctx, server.Conninfo(), stream.SQL, "everpage mount")
+	if err != nil {
+		return nil, err
+	}
+	defer conn.Close()
+	identity := stream.ServerIdentity{SystemID: server.SystemID(), Timeline: m.directory.timeline}
+	return inquiry.Answer(ctx, inquiry.Session{Conn: conn, Identity: identity, Trials: &inquiry.Trials{}}, question)
+}
+
+// flush is fdatasync. It returns once the nodes have the WAL that the server has written so far, and lets those commits return.
+func (m *copyMount) flush(ctx context.Context) (pg.LSN, error) {
+	server := m.directory.successor
+	end := server.End()
+	m.sender.Offer(end)
+	flushErr := m.sender.Await(ctx, end)
+	if err := errors.Join(flushErr, m.process.proceed()); err != nil {
+		return 0, err
+	}
+	server.EndFlush(end, m.tap.requireMajority(end))
+	server.SetArchived(m.sender.Archived())
+	return end, nil
+}
+
+// deliver runs the sender until a node has all WAL.
+func (m *copyMount) deliver(ctx context.Context) error {
+	ctx, cancel := context.WithCancelCause(ctx)
+	var sending sync.WaitGroup
+	defer sending.Wait()
+	defer cancel(nil)
+	sending.Go(func() { cancel(m.sender.Run(ctx)) })
+	for !m.sender.IsDelivered() {
+		if retry.Sleep(ctx, 50*time.Millisecond) != nil {
+			return context.Cause(ctx)
+		}
+	}
+	return nil
+}
