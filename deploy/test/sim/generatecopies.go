@@ -126,9 +126,16 @@ func (g *generator) missFailovers() {
 		g.copyFault()
 	}
 	g.add("recover")
-	if g.oneIn(3) {
+	switch g.IntN(4) {
+	case 0:
 		g.add("wait 30s")
 		g.add("try resume")
+	case 1:
+		g.add("store all hangs")
+		g.add("wait 30s")
+		g.copyFault()
+		g.add("wait 20s")
+		g.add("recover")
 	}
 	if g.oneIn(2) {
 		g.turmoil()

@@ -162,6 +162,9 @@ func (s *source) checkHosts(last *simpg.Commit) error {
 		if strings.Contains(n.FollowMessage, "before the oldest readable LSN") && s.ledger.mayHaveForkedBelowHorizon() {
 			return errors.Join(errors.New(n.FollowMessage), s.startNewHistory())
 		}
+		if m := s.w.machinesNamed(n.Name)[0]; m.isDamaged && strings.Contains(n.FollowMessage, "opening the spool") {
+			m.loseDisk() // its spool ends before its pages, so restoreMembers replaces it
+		}
 		if !n.Alive || n.FollowState != "streaming" || n.ReadableLsn < uint64(last.LSN) {
 			return fmt.Errorf("%s is at %X, not at %s: %s: %s", n.Name, n.ReadableLsn, describe(last), n.FollowState, n.FollowMessage)
 		}

@@ -43,6 +43,8 @@ type machine struct {
 	snapshot string   // of data; empty if there is none
 	process  *process // nil unless running
 
+	isDamaged bool // the script has damaged the spool on this disk
+
 	removable atomic.Bool  // the operator has tried to remove the node
 	losses    atomic.Int64 // how often it has lost what it had acknowledged
 }
@@ -233,6 +235,7 @@ func (m *machine) erase() {
 	m.w.must(os.RemoveAll(m.snapshot))
 	m.data, m.snapshot = "", ""
 	m.wrong = nil
+	m.isDamaged = false
 	m.removable.Store(false)
 	m.forgetCopies()
 }

@@ -27,6 +27,7 @@ func (w *world) damageSpool(a *arguments) {
 		}
 		w.log.Info("SIM damaging a spool", "segment", segment, "how", how)
 		w.damageSegment(segment, how)
+		m.isDamaged = true
 		m.forgetCopies()
 	}
 }
