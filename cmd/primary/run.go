@@ -196,6 +196,9 @@ func (r *runner) watch(ctx context.Context, purpose pb.WatchPrimaryRequest_Purpo
 	defer cancel()
 	view, err := r.nodes.client().WatchPrimary(ctx, req)
 	r.nodes.note(err)
+	if err != nil { // the nodes that answer next may have been recovered once more
+		r.delivered = ""
+	}
 	return view, err
 }
 
