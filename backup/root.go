@@ -41,7 +41,8 @@ const (
 // Sender is what a recovery must know of "everpage primary", whose mount sends the WAL.
 type Sender struct {
 	Directory string   `json:",omitempty"` // that is followed; empty while an attached server is
-	Cluster   string   // ID of the cluster that has confirmed its last commits
+	Cluster   string   // ID of the cluster that has written the root
+	Earlier   []string `json:",omitempty"` // IDs of the lost ones whose latest directory that has yet to find
 	Machines  []string // that run it, or could take over
 }
 

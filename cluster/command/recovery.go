@@ -9,6 +9,7 @@ import "everpage/wal/pg"
 // missed take-overs, so no server runs meanwhile.
 type Recovery struct {
 	Cluster    string      // ID of the lost cluster
+	Earlier    []string    `json:",omitempty"` // IDs of those from which that was still recovering, as far as the object store knows
 	Awaited    []string    `json:",omitempty"` // PrimaryCopy.Name of the known machines that have not reported
 	Successors []Successor `json:",omitempty"` // that are still to be followed, by timeline
 }

@@ -25,11 +25,12 @@ func (c *Coordinator) reportMachine(ctx context.Context, who Copy) error {
 	report := &command.ReportMachine{Name: who.Name}
 	for _, d := range who.Directories {
 		successor := command.Successor{ID: d.ID, Machine: who.Name, Timeline: d.Timeline, Fork: d.Fork}
+		isOfLost := d.Cluster == r.Cluster || slices.Contains(r.Earlier, d.Cluster) // any other was given up at a recovery
 		switch {
 		case fsm.StandingOf(s, d.ID) != fsm.DirectoryUnknown:
 		case d.Cluster == "" && who.SendsWAL:
 			report.Unused = append(report.Unused, d.ID)
-		case d.Cluster == r.Cluster && fsm.IsNewSuccessor(s, successor): // that of an earlier cluster was given up at its recovery
+		case isOfLost && fsm.IsNewSuccessor(s, successor):
 			report.Successors = append(report.Successors, successor)
 		}
 	}

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"slices"
 
 	"everpage/backup"
 	"everpage/cluster/command"
@@ -32,8 +33,8 @@ func senderOf(s *fsm.State) *backup.Sender {
 		return nil
 	}
 	sender := &backup.Sender{Directory: s.Follow.Sender, Cluster: s.ID, Machines: fsm.KnownMachines(s)}
-	if r := s.Primary.Recovery; r != nil { // this cluster has confirmed nothing yet
-		sender.Cluster = r.Cluster
+	if r := s.Primary.Recovery; r != nil {
+		sender.Earlier = append(slices.Clone(r.Earlier), r.Cluster)
 	}
 	return sender
 }

@@ -65,7 +65,7 @@ func (n *source) recoverSender(ctx context.Context, root *backup.Root, sender st
 		return nil
 	}
 	_, err := n.Cluster.Propose(ctx, &command.RecoverPrimary{
-		Cluster: root.Sender.Cluster, Awaited: root.Sender.Machines, Sender: sender, Primary: root.Primary,
+		Cluster: root.Sender.Cluster, Earlier: root.Sender.Earlier, Awaited: root.Sender.Machines, Sender: sender, Primary: root.Primary,
 		System: command.System{SystemIdentifier: root.SystemID, Major: root.Major, WALSegmentSize: uint32(root.WALSegmentSize)},
 	})
 	return err
