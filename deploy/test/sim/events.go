@@ -208,6 +208,7 @@ var queries = map[string]func(*world, *arguments) []string{
 	"ack-delay":      (*world).printDelay,
 	"take-overs":     (*world).printTakeOvers,
 	"copies":         (*world).printCopies,
+	"refusal":        (*world).printRefusal,
 	"quorum":         (*world).printQuorum,
 	"warnings":       (*world).printWarnings,
 }

@@ -3,6 +3,7 @@ package sim
 // This file has a source whose primary "everpage primary" runs: its events, its checks, and the little that an operator does.
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
@@ -369,19 +370,17 @@ func (m *managed) checkRemoval(d *directory) {
 	}
 }
 
+// printRefusal prints why no copy may take over.
+func (w *world) printRefusal(a *arguments) []string {
+	view, err := a.managed().view()
+	w.must(err)
+	return []string{fmt.Sprintf("has a holder: %t; refusal: %s", view.Holder != nil, cmp.Or(withoutVariables(view.Refusal), "none"))}
+}
+
 // printCopies prints who holds the lock, and how many take-overs the nodes have followed.
 func (w *world) printCopies(a *arguments) []string {
 	m := a.managed()
 	view, err := m.view()
 	w.must(err)
-	line := fmt.Sprintf("take-overs: %d; has a holder: %t", m.followed, view.Holder != nil)
-	for _, spare := range view.Spares {
-		if spare.Forgotten {
-			line += "; a copy runs a forgotten server"
-		}
-	}
-	if view.Refusal != "" {
-		line += "; refusal: " + withoutVariables(view.Refusal)
-	}
-	return []string{line}
+	return []string{fmt.Sprintf("take-overs: %d; has a holder: %t", m.followed, view.Holder != nil)}
 }
