@@ -17,6 +17,8 @@ type Server interface {
 	Committed(ctx context.Context, xids []uint64) ([]uint64, error)
 	Configuration(ctx context.Context, req ConfigurationRequest) (Configuration, error)
 	Position(ctx context.Context) (Position, error)
+	// Needs returns the stream.ManagedNeeds.
+	Needs(ctx context.Context) ([]stream.Need, error)
 }
 
 // question is a call of a Server. One field is set.
@@ -25,6 +27,7 @@ type question struct {
 	Committed     []uint64              `json:",omitempty"`
 	Configuration *ConfigurationRequest `json:",omitempty"`
 	Position      bool                  `json:",omitempty"`
+	Needs         bool                  `json:",omitempty"`
 }
 
 // Answer answers a question of a Remote.
@@ -42,6 +45,8 @@ func Answer(ctx context.Context, s Server, body json.RawMessage) (json.RawMessag
 		return encode(s.Configuration(ctx, *q.Configuration))
 	case q.Position:
 		return encode(s.Position(ctx))
+	case q.Needs:
+		return encode(s.Needs(ctx))
 	}
 	return nil, errors.New("the mount does not know the question; upgrade Everpage on its machine")
 }
@@ -87,4 +92,9 @@ func (r Remote) Configuration(ctx context.Context, req ConfigurationRequest) (Co
 // Position implements Server.
 func (r Remote) Position(ctx context.Context) (Position, error) {
 	return ask[Position](ctx, r, question{Position: true})
+}
+
+// Needs implements Server.
+func (r Remote) Needs(ctx context.Context) ([]stream.Need, error) {
+	return ask[[]stream.Need](ctx, r, question{Needs: true})
 }

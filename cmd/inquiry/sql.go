@@ -85,6 +85,11 @@ func (s Session) Position(ctx context.Context) (p Position, _ error) {
 	return p, err
 }
 
+// Needs implements Server.
+func (s Session) Needs(ctx context.Context) ([]stream.Need, error) {
+	return stream.ManagedNeeds(ctx, s.Conn)
+}
+
 // Trials remembers the last trial of one server's sort order. It is not safe for concurrent use.
 type Trials struct {
 	loaded     pg.Timestamp

@@ -126,6 +126,11 @@ func (s *ownServer) Position(ctx context.Context) (inquiry.Position, error) {
 	return withSession(ctx, s, func(session inquiry.Session) (inquiry.Position, error) { return session.Position(ctx) })
 }
 
+// Needs implements inquiry.Server.
+func (s *ownServer) Needs(ctx context.Context) ([]stream.Need, error) {
+	return withSession(ctx, s, func(session inquiry.Session) ([]stream.Need, error) { return session.Needs(ctx) })
+}
+
 // Configuration implements inquiry.Server.
 func (s *ownServer) Configuration(ctx context.Context, req inquiry.ConfigurationRequest) (inquiry.Configuration, error) {
 	if err := s.trying.LockContext(ctx); err != nil {

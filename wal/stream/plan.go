@@ -158,6 +158,22 @@ func PreflightWithSlots(ctx context.Context, o PlanOptions, otherSlots []string)
 	return *p, nil
 }
 
+// ManagedNeeds returns the needs that apply to a server of "everpage primary", which no node logs in to.
+func ManagedNeeds(ctx context.Context, sql *Conn) ([]Need, error) {
+	p := &Plan{}
+	if err := p.Server.readSettings(ctx, sql); err != nil {
+		return nil, err
+	}
+	p.pageImages()
+	if err := p.localKey(ctx, sql); err != nil {
+		return nil, err
+	}
+	if err := p.standbysWithoutImages(ctx, sql); err != nil {
+		return nil, err
+	}
+	return p.Needs, nil
+}
+
 func (p *Plan) add(n Need) { p.Needs = append(p.Needs, n) }
 
 // bothRefused reports the failure of the SQL connection only if it has another cause.
@@ -214,7 +230,12 @@ func (p *Plan) source() {
 		n.State, n.Why, n.Fix = Missing, "some changes are not written to the WAL; changing it requires a server restart", []string{"ALTER SYSTEM SET wal_level = replica;"}
 	}
 	p.add(n)
-	n = Need{What: "full_page_writes", State: Met, Have: onOff(p.Server.FullPageWrites)}
+	p.pageImages()
+}
+
+// pageImages: whether the server can repair a torn page.
+func (p *Plan) pageImages() {
+	n := Need{What: "full_page_writes", State: Met, Have: onOff(p.Server.FullPageWrites)}
 	if !p.Server.FullPageWrites {
 		n.State, n.Why = Advised, "base backups force full-page images while they run, so the import works; "+
 			"a crash of this server itself may cause torn pages"

@@ -6,7 +6,9 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
+	"everpage/cmd/inquiry"
 	"everpage/wal/disk"
 	"everpage/wal/pg"
 	"everpage/wal/stream"
@@ -68,12 +70,33 @@ func preflight(ctx context.Context, opt *Options, options stream.PlanOptions, no
 	if err != nil {
 		return nil, err
 	}
-	var checks []Check
-	for _, n := range plan.Needs {
+	return append(checksOf(plan.Needs), diskCheck(opt, plan.DatabaseBytes)), nil
+}
+
+// senderCheckTimeout bounds the wait for a server that is paused.
+const senderCheckTimeout = 3 * time.Second
+
+// CheckSender checks the settings of the server of "everpage primary". It returns nothing if the mount is not connected or cannot
+// ask its server, which the status and the capture of the configuration report.
+func (f *Follower) CheckSender(ctx context.Context) []Check {
+	if f.senderConn() == nil {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, senderCheckTimeout)
+	defer cancel()
+	needs, err := inquiry.Remote(f.AskSender).Needs(ctx)
+	if err != nil {
+		return nil
+	}
+	return checksOf(needs)
+}
+
+func checksOf(needs []stream.Need) (checks []Check) {
+	for _, n := range needs {
 		level := cmp.Or(map[stream.NeedState]string{stream.Met: levelOK, stream.Missing: LevelError}[n.State], levelWarning)
 		checks = append(checks, Check{Name: n.What, Level: level, Message: describeNeed(n), Remedy: strings.Join(n.Fix, "\n")})
 	}
-	return append(checks, diskCheck(opt, plan.DatabaseBytes)), nil
+	return checks
 }
 
 func describeNeed(n stream.Need) string {

@@ -39,7 +39,8 @@ func (a *admin) Attach(ctx context.Context, req *pb.AttachRequest) (*pb.AttachRe
 		return nil, adminError(err)
 	}
 	switch {
-	case req.DryRun && req.Followed && a.n.cluster.State().Follow.Sender != "": // the nodes need nothing of that server
+	case req.DryRun && req.Followed && a.n.cluster.State().Follow.Sender != "":
+		resp.Checks = checksToWire(a.n.follow.CheckSender(ctx))
 		return resp, nil
 	case req.DryRun && req.Followed:
 		followed := a.n.cluster.State().Follow
