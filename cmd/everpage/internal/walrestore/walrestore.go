@@ -146,12 +146,14 @@ func (r Request) history(fetched, own []byte) error {
 // segment hands over whichever of the two files holds more WAL.
 func (r Request) segment(fetched, own []byte) error {
 	used := len(bytes.TrimRight(fetched, "\x00"))
-	common := 0
-	for common < min(used, len(own)) && own[common] == fetched[common] {
-		common++
-	}
+	common := commonPrefix(own, fetched[:used])
 	if common < used && wal.MeasureSegment(r.Name, own).End > common {
 		return r.conflict()
+	}
+	if r.Caller.Role == Standby {
+		if err := r.completeParents(fetched); err != nil {
+			return err
+		}
 	}
 	hasAll := common == used && len(own) == len(fetched)
 	switch {
@@ -167,18 +169,88 @@ func (r Request) segment(fetched, own []byte) error {
 	}
 	// A restored segment counts as finished: with archive_mode=always the standby would archive it under its full name.
 	// So the standby reads it from pg_wal, as it does with one that it has received by streaming.
-	if err := r.extend(fetched, own, common); err != nil {
+	if err := extend(r.ownPath(), fetched, own, common); err != nil {
 		return err
 	}
 	return missingError{fmt.Errorf("%s is a partial segment; the WAL received so far was written to pg_wal", r.Name)}
 }
 
-// extend appends to the server's own file from an offset on, in place: a cascading walsender may have it open.
-func (r Request) extend(fetched, own []byte, from int) error {
-	if len(own) != len(fetched) {
-		return replace(r.ownPath(), fetched)
+func commonPrefix(a, b []byte) (length int) {
+	for length < min(len(a), len(b)) && a[length] == b[length] {
+		length++
 	}
-	f, err := os.OpenFile(r.ownPath(), os.O_WRONLY, 0)
+	return length
+}
+
+// completeParents gives the timelines that end within a segment their own files of it, as streaming would. A standby replays
+// their last records from the newest timeline's file. But at the checkpoint with which a successor begins, it reads the
+// prepared transactions again from the previous timeline's, and fails for good if that lacks them (XlogReadTwoPhaseData).
+func (r Request) completeParents(fetched []byte) error {
+	size := wal.SegmentSize(len(fetched))
+	if !size.Valid() {
+		return nil
+	}
+	segment, err := wal.ParseSegmentName(r.Name, size)
+	if err != nil {
+		return err
+	}
+	content, err := os.ReadFile(filepath.Join(r.Caller.wal, wal.HistoryName(segment.Timeline)))
+	if errors.Is(err, fs.ErrNotExist) { // as on the first timeline
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	history, err := wal.ParseHistory(segment.Timeline, content)
+	if err != nil {
+		return err
+	}
+	for _, parent := range history.Parents {
+		fork := int(size.Offset(parent.Switch))
+		if size.Number(parent.Switch) != segment.Number || fork == 0 {
+			continue
+		}
+		name := wal.Segment{Timeline: parent.Timeline, Number: segment.Number}.Name(size)
+		if err := r.completeParent(name, fetched, fork); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// completeParent makes a file in pg_wal have the fetched WAL before an offset, unless it has other WAL there.
+func (r Request) completeParent(name string, fetched []byte, fork int) error {
+	path := filepath.Join(r.Caller.wal, name)
+	own, err := os.ReadFile(path)
+	if errors.Is(err, fs.ErrNotExist) { // it is unfinished, so archive_mode=always must not take it
+		err = r.markArchived(name)
+	}
+	if err != nil {
+		return err
+	}
+	common := commonPrefix(own, fetched[:fork])
+	if common == fork || wal.MeasureSegment(name, own).End > common {
+		return nil
+	}
+	wanted := make([]byte, len(fetched))
+	copy(wanted, fetched[:fork])
+	return extend(path, wanted, own, common)
+}
+
+func (r Request) markArchived(name string) error {
+	dir := filepath.Join(r.Caller.wal, "archive_status")
+	if err := os.MkdirAll(dir, 0o700); err != nil {
+		return err
+	}
+	return os.WriteFile(filepath.Join(dir, name+".done"), nil, 0o600)
+}
+
+// extend appends to the server's own file from an offset on, in place: a cascading walsender may have it open.
+func extend(path string, fetched, own []byte, from int) error {
+	if len(own) != len(fetched) {
+		return replace(path, fetched)
+	}
+	f, err := os.OpenFile(path, os.O_WRONLY, 0)
 	if err != nil {
 		return err
 	}

@@ -10,6 +10,7 @@ import (
 
 	"everpage/pageapi"
 	"everpage/wal"
+	"everpage/wal/pg"
 	"everpage/wal/waltest"
 )
 
@@ -110,6 +111,35 @@ func TestOwnWALIsNeverLost(t *testing.T) {
 			if file, _ := os.ReadFile(path); answer != want.answer || !bytes.Equal(file, want.file) {
 				t.Errorf("%s, with %s: %s, want %s; the right file is in pg_wal: %t", c.what, signal, answer, want.answer, bytes.Equal(file, want.file))
 			}
+		}
+	}
+}
+
+// A standby reads prepared transactions from the file of the timeline on which it has replayed them.
+func TestParentTimelineGetsItsLastSegment(t *testing.T) {
+	const child = "000000030000000000000001"
+	short, forked, abandoned := segment(1, 100), segment(1, 100, 20000), segment(1, 100, 20000, 300)
+	other, continued := segment(1, 200), segment(1, 100, 20000, 400)
+	fork := wal.SegmentSize(wal.MinSegmentSize).Start(1) + pg.LSN(wal.MeasureSegment(name, forked).End)
+	for what, c := range map[string]struct{ own, want []byte }{
+		"absent":       {nil, forked},
+		"short":        {short, forked},
+		"beyond it":    {abandoned, abandoned},
+		"another line": {other, other},
+	} {
+		dir := server(t, "standby.signal")
+		write(t, filepath.Join(dir, "pg_wal", "00000003.history"), []byte("1\t0/500\tx\n2\t"+fork.String()+"\tx\n"))
+		path := filepath.Join(dir, "pg_wal", name)
+		if c.own != nil {
+			write(t, path, c.own)
+		}
+		restore(t, dir, child, continued, nil)
+		if file, _ := os.ReadFile(path); !bytes.Equal(file, c.want) {
+			t.Errorf("%s: the parent's file is wrong", what)
+		}
+		_, err := os.Stat(filepath.Join(dir, "pg_wal", "archive_status", name+".done"))
+		if isMarked := err == nil; isMarked != (c.own == nil) {
+			t.Errorf("%s: it is marked as archived: %t", what, isMarked)
 		}
 	}
 }
