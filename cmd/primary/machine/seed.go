@@ -220,7 +220,8 @@ func (s *seed) Start(ctx context.Context) (err error) {
 			return err
 		}
 	}
-	forBaseBackup := []string{"-k", s.sockets, "-c", "wal_level=replica", "-c", "max_wal_senders=20", "-c", "max_replication_slots=20"}
+	// These are the defaults. The successor would inherit higher limits.
+	forBaseBackup := []string{"-k", s.sockets, "-c", "wal_level=replica", "-c", "max_wal_senders=10", "-c", "max_replication_slots=10"}
 	cmd := s.m.command(s.bin, "postgres", append(s.m.arguments(s.dir()), forBaseBackup...)...)
 	cmd.Stdout, cmd.Stderr = &s.log, &s.log
 	server, err := start(cmd)
