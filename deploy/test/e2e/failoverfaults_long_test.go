@@ -4,6 +4,7 @@ package e2e
 
 import (
 	"bytes"
+	"fmt"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -12,7 +13,6 @@ import (
 	"time"
 
 	"everpage/cmd/clone"
-	"everpage/deploy/test/pgtest"
 	"everpage/deploy/test/primarytest"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal/pg"
@@ -26,7 +26,7 @@ type failoverFault struct {
 }
 
 var failoverFaults = []failoverFault{
-	{"killed-backend", func(s *failoverSite, holder int) { s.killProcess(s.copies[holder], "postgres: postgres postgres") }},
+	{"killed-backend", (*failoverSite).killBackend},
 	{"killed-mount", func(s *failoverSite, holder int) { s.killProcess(s.copies[holder], "mount --overlay") }},
 	{"killed-command", (*failoverSite).killCommand},
 	{"stopped-command", func(s *failoverSite, holder int) { noError(s.t, s.copies[holder].Stop()) }},
@@ -39,7 +39,7 @@ var failoverFaults = []failoverFault{
 	{"partition-with-a-node", (*failoverSite).cutWithNode},
 	{"power-cut", (*failoverSite).cutPower},
 	{"power-cut-with-a-node", (*failoverSite).cutPowerWithNode},
-	{"lost-slot", (*failoverSite).loseSlot},
+	{"lagging-node", (*failoverSite).leaveNodeBehind},
 	{"restarted-nodes", (*failoverSite).restartNodes},
 	{"lost-nodes", (*failoverSite).loseNodes},
 }
@@ -68,6 +68,12 @@ func (s *failoverSite) aroundPeriod() {
 func (s *failoverSite) awaitSuccessor(holder int) {
 	s.awaitHolder(s.copies[1-holder])
 	s.wantCommits()
+}
+
+// killBackend opens a session of its own, since those of the load and of the mount may end at any time.
+func (s *failoverSite) killBackend(holder int) {
+	conn := openSession(s.t, primarytest.URL(s.copies[holder]))
+	noError(s.t, syscall.Kill(int(conn.PgConn().PID()), syscall.SIGKILL))
 }
 
 func (s *failoverSite) killCommand(holder int) {
@@ -159,19 +165,17 @@ func (s *failoverSite) cutPowerWithNode(holder int) {
 	noError(s.t, n.StartAgain(s.t.Context()))
 }
 
-// loseSlot drops the slot of a node that is down, and removes the WAL that it lacks.
-func (s *failoverSite) loseSlot(int) {
-	i := s.random.IntN(siteNodes)
-	s.nodes[i].Kill9()
-	drop := "select pg_drop_replication_slot(slot_name) from pg_replication_slots where slot_name like '%node" + string(rune('1'+i)) + "'"
-	eventually(s.t, "the slot is dropped", func() (bool, string) {
-		_, err := pgtest.Query(withPatience(s.t), s.url(), drop)
-		return err == nil, "it is still active"
+// leaveNodeBehind has the server remove WAL that a node lacks, because it is down.
+func (s *failoverSite) leaveNodeBehind(int) {
+	n := s.nodes[s.random.IntN(siteNodes)]
+	n.Kill9()
+	s.wantCommits()
+	s.removeCurrentSegment()
+	noError(s.t, n.StartAgain(s.t.Context()))
+	eventually(s.t, "the node streams again", func() (bool, string) {
+		status, err := n.Status(s.t.Context())
+		return err == nil && status.State == "streaming", fmt.Sprint(status, err)
 	})
-	for range 3 {
-		s.must("select lo_create(0)", "select pg_switch_wal()", "checkpoint")
-	}
-	noError(s.t, s.nodes[i].StartAgain(s.t.Context()))
 }
 
 func (s *failoverSite) restartNodes(int) {
@@ -201,7 +205,7 @@ func (s *failoverSite) loseNodes(int) {
 		}
 	}
 	s.awaitView("the holder has delivered its commits", func(v *pb.PrimaryView) bool { return v.Holder != nil && v.Refusal == "" })
-	s.awaitValue(showQuorum, `ANY 2 ("node1", "node2", "node3")`)
+	shows(s.t, s.node(), 0, "status", `ANY 2 \("node1", "node2", "node3"\)$`)
 	eventually(s.t, "all shards have their replicas", func() (bool, string) {
 		status := s.node().Must(s.t, "status")
 		return !regexp.MustCompile(`catching up|joining|missing`).MatchString(status), status

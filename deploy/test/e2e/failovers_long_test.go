@@ -66,11 +66,13 @@ const (
 // failoverSite numbers its machines from 0, the nodes first.
 type failoverSite struct {
 	*managed
-	random    *rand.Rand
-	network   *netns.Network
-	disks     []*clonetest.Disk // of the copies
-	nodeToken string            // file
-	adminCert string            // file
+	major       int
+	random      *rand.Rand
+	network     *netns.Network
+	disks       []*clonetest.Disk // of the copies
+	nodeToken   string            // file
+	adminCert   string            // file
+	standbyCert string            // file
 
 	mayBeStale atomic.Bool  // a frozen server may answer
 	reads      atomic.Int64 // that were checked
@@ -80,7 +82,9 @@ type failoverSite struct {
 func newFailoverSite(t *testing.T, major int, options ...string) *failoverSite {
 	files := t.TempDir()
 	s := &failoverSite{random: randtest.New(t), nodeToken: filepath.Join(files, "node-token"), adminCert: filepath.Join(files, "admin.pem")}
-	s.managed = &managed{t: t, args: []string{"--store", "file://" + t.TempDir()}, token: filepath.Join(files, "token")}
+	s.managed = managedWithoutNodes(t)
+	s.major = major
+	s.standbyCert = filepath.Join(sharedDirectory(t), "standby.pem")
 	var err error
 	s.network, err = netns.New(t.Context(), os.Getpid()%10000, siteNodes+siteCopies)
 	noError(t, err)
@@ -100,7 +104,7 @@ func newFailoverSite(t *testing.T, major int, options ...string) *failoverSite {
 		disk, dir := newExt4(t, 2<<30)
 		s.disks = append(s.disks, disk)
 		c := s.newCopyIn(dir, s.network.Address(siteNodes+i)+":5432")
-		c.Options = append(c.Options, options...)
+		c.Options = slices.Concat(c.Options, forAllClients, []string{"-c", "wal_retrieve_retry_interval=500ms"}, options)
 		c.Wrapper = s.network.Enter(siteNodes + i)
 		c.LogFile = filepath.Join(files, fmt.Sprint("copy", i))
 	}
@@ -130,6 +134,7 @@ func (s *failoverSite) makeCredentials() {
 	noError(s.t, os.WriteFile(s.nodeToken, run("node", "token", "--nodes", "10"), 0o600))
 	noError(s.t, os.RemoveAll(s.adminCert))
 	run("cert", "issue", "test", "--role", "admin", "--out", s.adminCert)
+	s.shareCertificate()
 	s.makeToken()
 }
 
@@ -140,15 +145,6 @@ func (s *failoverSite) createDatabase() {
 	s.must(ledger.CreateTable, "create table counters (id int primary key, n int, pad text) with (fillfactor = 10)",
 		fmt.Sprintf("insert into counters select i, 0, repeat('x', 500) from generate_series(1, %d) i", siteCounters))
 	s.startSpare(s.copies[1])
-}
-
-// count is a ledger.Transaction that also increments a counter, so that the counters add up to the rows of the ledger.
-func count(ctx context.Context, conn *pgx.Conn, c *ledger.Commit) error {
-	const sql = `with counted as (update counters set n = n + 1 where id = $2)
-		insert into acks values ($1) returning xmin::text`
-	ctx, cancel := context.WithTimeout(ctx, 5*time.Second) // a server may have fallen silent
-	defer cancel()
-	return conn.QueryRow(ctx, sql, c.ID, 1+rand.IntN(siteCounters)).Scan(&c.Receipt)
 }
 
 // readLast requires the last confirmed commit of a server that answers. It waits for one that is paused.
@@ -171,30 +167,23 @@ func (s *failoverSite) readLast(ctx context.Context, conn *pgx.Conn) error {
 }
 
 func (s *failoverSite) run(schedule []failoverFault) {
-	clients := ledger.NewClients(s.t.Context())
-	defer clients.Stop()
-	for range 2 {
-		clients.Go(ledger.Dial(s.url()), 10*time.Millisecond, s.ledger.Record(count))
-	}
-	for _, c := range s.copies { // each keeps its connection for as long as it can
-		clients.Go(ledger.Dial(primarytest.URL(c)), 10*time.Millisecond, s.readLast)
-	}
+	load := s.startFullLoad()
 	s.awaitWell()
+	load.check()
 	for i, fault := range schedule {
 		s.ledger.ResetGap()
 		began := time.Now()
 		fault.inject(s, s.holder())
 		s.awaitWell()
 		s.mayBeStale.Store(false)
+		load.check()
 		s.t.Logf("%d: %s took %.1f s, with no commit for %.1f s", i+1, fault.name, time.Since(began).Seconds(), s.ledger.ResetGap().Seconds())
 		if s.t.Failed() {
 			return
 		}
 	}
-	clients.Stop()
-	s.wantLedger()
+	load.stop()
 	s.checkIndexes()
-	s.t.Logf("%d commits and %d reads were checked", s.ledger.Len(), s.reads.Load())
 	s.node().Must(s.t, "backup", "now")
 	s.node().Must(s.t, "verify")
 	eventually(s.t, "doctor finds no fault", func() (bool, string) {

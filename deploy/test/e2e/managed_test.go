@@ -11,6 +11,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/jackc/pgx/v5"
+
 	"everpage/deploy/test/internal/ledger"
 	"everpage/deploy/test/nodetest"
 	"everpage/deploy/test/pgtest"
@@ -22,6 +24,7 @@ import (
 type managed struct {
 	t      *testing.T
 	nodes  []*nodetest.Node
+	store  string   // directory
 	args   []string // of each node
 	token  string   // file
 	bin    string
@@ -32,11 +35,16 @@ type managed struct {
 // newManaged starts nodes, and makes a token.
 func newManaged(t *testing.T, nodes int) *managed {
 	t.Helper()
-	m := &managed{t: t, args: []string{"--store", "file://" + t.TempDir()}, token: filepath.Join(t.TempDir(), "token")}
+	m := managedWithoutNodes(t)
 	m.nodes = newCluster(t, nodes, m.args...)
 	m.useMajor(15)
 	m.makeToken()
 	return m
+}
+
+func managedWithoutNodes(t *testing.T) *managed {
+	store := t.TempDir()
+	return &managed{t: t, store: store, args: []string{"--store", "file://" + store}, token: filepath.Join(t.TempDir(), "token")}
 }
 
 func (m *managed) useMajor(major int) {
@@ -67,7 +75,7 @@ func (m *managed) newCopyIn(dir, address string) *primarytest.Copy {
 	t := m.t
 	noError(t, os.Chmod(dir, 0o755))
 	c, err := primarytest.New(primarytest.Config{
-		Binary: everpage, Dir: dir, Address: address, Options: []string{"-c", "shared_buffers=16MB"},
+		Binary: everpage, Dir: dir, Address: address, Sockets: sharedDirectory(t), Options: []string{"-c", "shared_buffers=16MB"},
 		Args: []string{"--server", m.servers(), "--token-file", m.token, "--disk", smallestDisk, "--failover-after", "3s", "--pg-bin", m.bin},
 	})
 	noError(t, err)
@@ -83,8 +91,9 @@ func (m *managed) newCopyIn(dir, address string) *primarytest.Copy {
 }
 
 // create returns the holder of a new database with the table of the ledger.
-func (m *managed) create() *primarytest.Copy {
-	c := m.newCopy()
+func (m *managed) create() *primarytest.Copy { return m.createOn(m.newCopy()) }
+
+func (m *managed) createOn(c *primarytest.Copy) *primarytest.Copy {
 	noError(m.t, c.Start(c.CreateArgs()...))
 	m.awaitHolder(c)
 	m.must(ledger.CreateTable)
@@ -169,8 +178,13 @@ func (m *managed) must(statements ...string) {
 func (m *managed) startLoad() (stop func()) {
 	clients := ledger.NewClients(m.t.Context())
 	m.t.Cleanup(clients.Stop)
+	insert := func(ctx context.Context, conn *pgx.Conn, c *ledger.Commit) error {
+		ctx, cancel := context.WithTimeout(ctx, clientTimeout)
+		defer cancel()
+		return ledger.Insert(ctx, conn, c)
+	}
 	for range 2 {
-		clients.Go(ledger.Dial(m.url()), 5*time.Millisecond, m.ledger.Record(ledger.Insert))
+		clients.Go(ledger.Dial(m.url()), 5*time.Millisecond, m.ledger.Record(insert))
 	}
 	return clients.Stop
 }
@@ -186,7 +200,13 @@ func (m *managed) wantCommits() {
 func (m *managed) wantLedger() {
 	m.t.Helper()
 	commits := m.ledger.Commits()
-	var rows ledger.Rows
+	if missing := m.readLedger().Missing(commits); len(missing) > 0 {
+		m.t.Fatalf("%d of %d confirmed commits are lost, first %+v", len(missing), len(commits), missing[0])
+	}
+}
+
+func (m *managed) readLedger() (rows ledger.Rows) {
+	m.t.Helper()
 	eventually(m.t, "the primary answers", func() (bool, string) {
 		ctx, cancel := context.WithTimeout(m.t.Context(), 10*time.Second)
 		defer cancel()
@@ -194,10 +214,20 @@ func (m *managed) wantLedger() {
 		rows, err = ledger.Read(ctx, m.url(), ledger.SelectRows)
 		return err == nil, fmt.Sprint(err)
 	})
-	if missing := rows.Missing(commits); len(missing) > 0 {
-		m.t.Fatalf("%d of %d confirmed commits are lost, first %+v", len(missing), len(commits), missing[0])
-	}
+	return rows
 }
+
+// wantNoLogin requires that the primary has nothing with which the nodes would log in, and that its commits wait for no standby.
+func (m *managed) wantNoLogin() {
+	m.t.Helper()
+	want(m.t, m.url(), "select string_agg(rolname, ' ') from pg_roles where rolname ~ 'everpage'", "")
+	want(m.t, m.url(), "select string_agg(slot_name, ' ') from pg_replication_slots where slot_name ~ 'everpage'", "")
+	want(m.t, m.url(), "select string_agg(user_name::text, ' ') from pg_hba_file_rules where user_name::text ~ 'everpage'", "")
+	want(m.t, m.url(), "select count(*) from pg_stat_replication", "0")
+	want(m.t, m.url(), showStandbyNames, "")
+}
+
+const showStandbyNames = "show synchronous_standby_names"
 
 func (m *managed) awaitLog(c *primarytest.Copy, text string) {
 	m.t.Helper()
@@ -235,6 +265,7 @@ func TestPrimaryFailsOver(t *testing.T) {
 	m.startLoad()
 	m.must(createPhysicalSlot, "alter system set work_mem = '7MB'")
 	m.awaitLog(first, "holder: postgresql://postgres@")
+	m.wantNoLogin()
 
 	noError(t, first.Stop())
 	m.awaitHolder(second)

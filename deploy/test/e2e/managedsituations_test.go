@@ -14,13 +14,10 @@ import (
 
 	"everpage/cmd/primary/machine"
 	"everpage/deploy/test/internal/ledger"
-	"everpage/deploy/test/nodetest"
 	"everpage/deploy/test/pgtest"
 	"everpage/deploy/test/primarytest"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 )
-
-const showQuorum = "show synchronous_standby_names"
 
 func (m *managed) awaitValue(sql, value string) {
 	m.t.Helper()
@@ -66,17 +63,15 @@ func TestPrimaryKeepsItsQuorum_Slow(t *testing.T) {
 	m := newManaged(t, 1)
 	m.create()
 	m.startLoad()
-	m.must("alter system set synchronous_standby_names = ''", "select pg_reload_conf()")
-	m.awaitLog(m.copies[0], "which only this command may change")
-	m.awaitValue(showQuorum, `ANY 1 ("node1")`)
+	shows(t, m.node(), 0, "status", `ANY 1 \("node1"\)$`)
 
 	for _, name := range []string{"node2", "node3", "node4"} {
 		m.nodes = append(m.nodes, joinNode(t, name, m.nodes[0], m.args...))
 	}
 	shows(t, m.node(), 0, "status", `"node1", "node2", "node3"\)$`)
 	m.node().Must(t, "node", "drain", "node2")
-	shows(t, m.node(), 0, "status", `"node1", "node3", "node4"\)$`)
-	want(t, m.url(), showQuorum, `ANY 2 ("node1", "node3", "node4")`)
+	shows(t, m.node(), 0, "status", `ANY 2 \("node1", "node3", "node4"\)$`)
+	m.wantNoLogin()
 
 	m.nodes[2].Kill9()
 	m.wantCommits()
@@ -124,15 +119,11 @@ func TestPrimaryOutlivesItsNodes_Slow(t *testing.T) {
 	directory := m.awaitHolder(holder)
 
 	// The holder alone has the last commits, and is the last to return.
-	n := m.nodes[0]
-	n.Kill9()
+	m.killNodes()
 	thaw := holder.Freeze()
-	noError(t, os.RemoveAll(n.Data()))
-	n.SetArgs(append(m.args, "--recover")...)
-	noError(t, n.StartAgain(t.Context()))
-	m.makeToken()
-	m.awaitLog(spare, "the old primary alone may have the last commits")
-	shows(t, n, 0, "status", "would be refused: .*fail-over --force")
+	m.recoverNode()
+	m.awaitLog(spare, "wait for "+nameOf(t, holder))
+	shows(t, m.node(), 0, "status", "would be refused: .*history resume")
 	thaw()
 	if m.awaitHolder(holder) != directory {
 		t.Error("the spare has not waited")
@@ -153,27 +144,18 @@ func TestPrimaryReturnsFromTheStoreAlone_Slow(t *testing.T) {
 	n := m.nodes[0]
 	n.Must(t, "backup", "now")
 	noError(t, lost.KillMachine())
-	n.Kill9()
-	noError(t, os.RemoveAll(n.Data()))
-	n.SetArgs(append(m.args, "--recover")...)
-	noError(t, n.StartAgain(t.Context()))
-	m.makeToken()
+	m.killNodes()
+	m.recoverNode()
 
 	c := m.addSpare()
 	m.addSpare()
+	m.awaitLog(c, "history resume")
+	output(t, n, "history", "resume")
 	m.awaitLog(c, "fail-over --force")
-	forced := make(chan nodetest.Result, 1)
-	go func() { forced <- n.Run(t.Context(), "history", "fail-over", "--force") }()
-	cure := diagnosed(t, n, "failover", "do not stream").Cure
-	password := filepath.Join(t.TempDir(), "password")
-	noError(t, os.WriteFile(password, []byte("new\n"), 0o600))
+	output(t, n, "history", "fail-over", "--force")
 	m.awaitValue(countLog, "1")
-	m.must(strings.Replace(strings.Split(cure, `"`)[1], "...", "new", 1))
-	output(t, n, "attach", strings.Split(cure, `"`)[3], "--password-file", password)
-	if result := <-forced; result.Code != 0 {
-		t.Errorf("fail-over: %+v", result)
-	}
 	m.commitOn(m.url())
+	m.wantNoLogin()
 }
 
 func TestPrimaryIsSetBack_Slow(t *testing.T) {
@@ -215,13 +197,15 @@ func TestPrimaryIsHandedOverAndLeft_Slow(t *testing.T) {
 	noError(t, s.primary.Stop(withPatience(t), pgtest.Fast))
 	m.awaitHolder(c)
 	want(t, m.url(), countLog, "3")
-	want(t, m.url(), showQuorum, `ANY 1 ("node1")`)
+	m.wantNoLogin()
+	shows(t, m.node(), 0, "status", `ANY 1 \("node1"\)$`)
 
 	noError(t, c.Stop())
-	port := freePort(t)
-	wantText(t, output(t, m.node(), s.takeOver("plain", "--advertise", fmt.Sprint("127.0.0.1:", port))...), "shut down cleanly")
+	refused(t, m.node(), 1, []string{"everpage attach"}, s.takeOver("plain", "--advertise", fmt.Sprint("127.0.0.1:", freePort(t)))...)
+	wantText(t, output(t, m.node(), s.takeOver("plain")...), "shut down cleanly")
 	noError(t, c.Start())
-	plain := s.start("plain", port)
+	plain := s.start("plain", 0)
+	attach(t, m.node(), plain)
 	commitSynchronously(t, plain)
 	m.awaitDirectories(c, 0)
 	want(t, plain.URI("postgres"), countLog, "3")
@@ -238,21 +222,78 @@ func TestPrimaryWithWrongSettings_Slow(t *testing.T) {
 	m.must("alter system set ssl = on", "select pg_reload_conf()")
 	shows(t, m.node(), 1, "doctor", "a failover would turn TLS off")
 
-	m.must("alter system reset ssl", "alter system set max_wal_senders = 1", "alter system set wal_level = minimal")
+	m.must("alter system reset ssl", "alter system set max_connections = 1")
 	noError(t, c.Stop())
 	noError(t, c.Start())
 	shows(t, m.node(), 1, "doctor", "-- -c NAME=VALUE")
 	noError(t, c.Stop())
-	c.Options = append(c.Options, "-c", "wal_level=replica", "-c", "max_wal_senders=10", "-c", "work_mem=77MB")
+	c.Options = append(c.Options, "-c", "max_connections=100", "-c", "work_mem=77MB")
 	noError(t, c.Start())
 	m.awaitHolder(c)
-	m.must("alter system reset wal_level", "alter system reset max_wal_senders", "select pg_reload_conf()")
+	m.must("alter system reset max_connections", "select pg_reload_conf()")
 	m.node().Must(t, "backup", "now")
 
 	spare := m.addSpare()
 	noError(t, c.KillMachine())
 	m.awaitHolder(spare)
 	want(t, m.url(), "show work_mem", "4MB")
+}
+
+// The nodes are still dividing their shards, and the spare asks for the lock whenever it is free.
+func TestCreationOnNewNodes_Slow(t *testing.T) {
+	t.Parallel()
+	m := newManaged(t, 3)
+	spare, creator := m.newCopy(), m.newCopy()
+	noError(t, spare.Start())
+	m.awaitLog(spare, "a copy with --create")
+	m.createOn(creator)
+
+	log := creator.Log()
+	if strings.Count(log, "creating the database") != 1 || strings.Count(log, "taking over") != 1 || strings.Contains(log, "does not run the primary") {
+		t.Error("the first attempt has not succeeded")
+	}
+	if strings.Contains(spare.Log(), "taking over") {
+		t.Error("the spare has tried to become the first holder")
+	}
+	m.wantNoLogin()
+	want(t, m.url(), "show max_wal_senders", "10")
+	shows(t, m.node(), 0, "status", "^spare .*"+spare.Address+"$", `ANY 2 \("node1", "node2", "node3"\)$`)
+	m.node().Must(t, "verify")
+	healthy(t, m.node(), "in a new database")
+}
+
+func TestPrimaryIsLeftForAnAttachedServer_Slow(t *testing.T) {
+	t.Parallel()
+	m := newManaged(t, 1)
+	c := m.create()
+	n := m.node()
+	stopLoad := m.startLoad()
+	m.wantCommits()
+	refused(t, n, 1, []string{"stop that command first"}, "detach")
+	refused(t, n, 1, []string{"stop that command first"}, "attach", newPrimary(t).URI("postgres"))
+	m.wantCommits()
+	noError(t, c.Stop())
+	stopLoad()
+
+	dir := filepath.Join(sharedDirectory(t), "plain")
+	wantText(t, output(t, n, "restore", dir, "--in-place", "--take-over"), "shut down cleanly", "everpage attach")
+	hba := "local all all trust\nhost all,replication all 127.0.0.1/32 trust\n"
+	noError(t, os.WriteFile(filepath.Join(dir, "pg_hba.conf"), []byte(hba), 0o600))
+	plain, err := pgtest.Open(t.Context(), dir, pgtest.Config{Dir: dir + ".server"})
+	noError(t, err)
+	pgtest.CloseWith(t, plain)
+	output(t, n, "attach", plain.URI("postgres"), "--wait", "--quiet")
+	rows, err := ledger.Read(withPatience(t), plain.URI("postgres"), ledger.SelectRows)
+	noError(t, err)
+	if missing := rows.Missing(m.ledger.Commits()); len(missing) > 0 {
+		t.Errorf("%d confirmed commits are lost, first %+v", len(missing), missing[0])
+	}
+
+	noError(t, c.Start())
+	m.awaitLog(c, "a server that this command did not start")
+	m.awaitDirectories(c, 0)
+	commitSynchronously(t, plain)
+	compareStopped(t, n, plain)
 }
 
 func TestCreationIsGuarded_Slow(t *testing.T) {
@@ -327,14 +368,13 @@ func TestUnfitCopiesDoNotKeepThePrimary_Slow(t *testing.T) {
 	noError(t, unfit.Start())
 	wantText(t, diagnosed(t, m.node(), "failover", "could not take over").Cause, "shared_preload_libraries lists missing")
 
-	// This one listens on another port than it advertises.
-	unreachable := m.newCopy()
-	unreachable.Options = []string{"-p", fmt.Sprint(freePort(t))}
-	m.startSpare(unreachable)
+	// This one passes the check of its machine, but its server cannot start.
+	failing := m.newCopy()
+	failing.Options = []string{"-c", "max_connections=1"}
+	m.startSpare(failing)
 	noError(t, holder.Stop())
-	m.awaitLog(unreachable, "the nodes have not found the server")
+	m.awaitLog(failing, "exited before it could send any WAL")
 	noError(t, holder.Start())
-	m.awaitLog(unreachable, "given way")
 	m.awaitHolder(holder)
 	m.commitOn(primarytest.URL(holder))
 }

@@ -197,6 +197,10 @@ var shares = []share{
 		tests: []string{"TestRollingUpgrade", "TestRollingUpgradeEnds"},
 	},
 	{
+		name: "primary-upgrades", suite: "rolling", minutes: 2,
+		tests: []string{"TestUpgradeOfEverpagePrimary"},
+	},
+	{
 		name: "store-faults", suite: "storefaults", minutes: 6,
 		tests: []string{"TestStoreFaults", "TestPausedNodes", "TestRecoveredWithoutPassword", "TestDiskBudget"},
 	},

@@ -23,6 +23,7 @@ type Config struct {
 	Address string   // of its server
 	Args    []string // more arguments, before those for postgres
 	Options []string // of postgres
+	Sockets string   // a directory for its server's Unix socket alone; empty: it has none, so its mount cannot log in
 	LogFile string   // empty: in Dir
 	Wrapper []string // is put before the binary, and must exec it
 }
@@ -51,16 +52,22 @@ func (c *Copy) CreateArgs() []string {
 
 // Start starts the command, with some more arguments.
 func (c *Copy) Start(args ...string) error {
-	line := slices.Concat(c.Wrapper, []string{c.Binary, "primary", c.Home(), "--advertise", c.Address}, c.Args, args, []string{"--", "-k", ""}, c.Options)
+	line := slices.Concat(c.Wrapper, []string{c.Binary, "primary", c.Home(), "--advertise", c.Address}, c.Args, args, []string{"--", "-k", c.Sockets}, c.Options)
 	return c.Run(cmp.Or(c.LogFile, filepath.Join(c.Dir, "log")), line...)
 }
 
-// KillMachine kills the command and all its descendants at once, and removes their mounts.
+// KillMachine kills the command and all its descendants at once, and removes their mounts and sockets.
 func (c *Copy) KillMachine() error {
 	c.Kill()
 	var errs []error
 	for _, dir := range c.Directories() {
 		errs = append(errs, fusefs.Abort(dir), fusefs.Abort(fusefs.WALPoint(dir)))
+	}
+	if c.Sockets != "" {
+		sockets, _ := filepath.Glob(filepath.Join(c.Sockets, ".s.PGSQL.*")) // the pattern is valid
+		for _, path := range sockets {
+			errs = append(errs, os.Remove(path))
+		}
 	}
 	return errors.Join(errs...)
 }

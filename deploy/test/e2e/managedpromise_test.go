@@ -1,0 +1,278 @@
+package e2e
+
+// This file tests that the nodes are the disk of the WAL of "everpage primary", however its server is configured.
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"everpage/deploy/test/internal/ledger"
+	"everpage/deploy/test/primarytest"
+	pb "everpage/pageapi/pagepb/everpage/v1"
+)
+
+func TestNothingPassesWithoutAMajority_Slow(t *testing.T) {
+	t.Parallel()
+	m := newManaged(t, 3)
+	c := m.newCopy()
+	c.Options = append(c.Options, forAllClients...)
+	c.Args[slices.Index(c.Args, "--failover-after")+1] = "5m" // so that the server is not paused
+	m.createOn(c)
+	standby := m.startStandby(15, "")
+	clients := ledger.NewClients(t.Context())
+	defer clients.Stop()
+	sent := m.startConsumer(clients)
+
+	// The sessions read their catalogs now, which might need a flush later.
+	observer := openSession(t, m.url())
+	ask := func(sql string) (answer string) {
+		noError(t, observer.QueryRow(withPatience(t), sql).Scan(&answer))
+		return answer
+	}
+	const (
+		flushing = "select count(*)::text from pg_stat_activity where wait_event ilike 'wal%' and query ~ '^(begin; )?insert'"
+		progress = `select concat_ws(' ', (select count(*) from acks), (select count(*) from pg_prepared_xacts), pg_current_wal_flush_lsn(),
+			(select count(*) from pg_stat_replication where sent_lsn > pg_current_wal_flush_lsn()))`
+	)
+	statements := []string{
+		"insert into acks values (-1)",
+		"insert into acks select -2 from set_config('synchronous_commit', 'local', true)",
+		"begin; insert into acks values (-3); prepare transaction 'waiting'",
+	}
+	var writers []*pgx.Conn
+	for range statements {
+		conn := openSession(t, m.url())
+		noError(t, m.ledger.Record(ledger.Insert)(withPatience(t), conn))
+		writers = append(writers, conn)
+	}
+	eventually(t, "the consumer streams", func() (bool, string) {
+		noError(t, m.ledger.Record(ledger.Insert)(withPatience(t), writers[0]))
+		return len(sent.list()) > 0, ""
+	})
+	m.must("checkpoint")
+	m.awaitStandby(standby)
+	ask(flushing)
+	ask(progress)
+
+	m.nodes[1].Kill9()
+	m.nodes[2].Kill9()
+	before := ask(progress)
+	inserted := parseLSN(t, ask("select pg_current_wal_insert_lsn()::text"))
+	outcomes := make(chan error, len(writers))
+	for i, conn := range writers {
+		go func() {
+			_, err := conn.Exec(t.Context(), statements[i])
+			outcomes <- err
+		}()
+	}
+	awaitFlushes := func() {
+		eventually(t, "all writers wait for a flush", func() (bool, string) {
+			count := ask(flushing)
+			return count == strconv.Itoa(len(writers)), count
+		})
+	}
+	awaitFlushes()
+	for _, conn := range writers[:2] {
+		noError(t, conn.PgConn().CancelRequest(withPatience(t)))
+	}
+	waitReadable(t, m.nodes[0], inserted+1)
+	m.awaitLog(c, "could not send WAL to a node")
+	awaitFlushes()
+
+	isWaiting := func(c ledger.Commit) bool { return c.ID < 0 }
+	if len(outcomes) > 0 {
+		t.Fatalf("a writer has an answer: %v", <-outcomes)
+	}
+	if after := ask(progress); after != before {
+		t.Errorf("rows, prepared transactions, flush position and senders beyond it: %s, but before the outage %s", after, before)
+	}
+	if slices.ContainsFunc(sent.list(), isWaiting) {
+		t.Error("the consumer was sent a commit")
+	}
+	want(t, standby.URI("postgres"), fmt.Sprintf("select pg_last_wal_receive_lsn() <= '%s'", inserted), "t")
+
+	noError(t, m.nodes[1].StartAgain(t.Context()))
+	for range writers {
+		noError(t, <-outcomes)
+	}
+	m.must("commit prepared 'waiting'")
+	m.awaitStandby(standby)
+	want(t, standby.URI("postgres"), "select count(*) from acks where id < 0", "3")
+	eventually(t, "the consumer is sent the commits", func() (bool, string) { return slices.ContainsFunc(sent.list(), isWaiting), "" })
+}
+
+// restartWith changes settings by ALTER SYSTEM, and has the holder start its server again.
+func (m *managed) restartWith(c *primarytest.Copy, settings ...string) {
+	for _, setting := range settings {
+		m.must("alter system set " + setting)
+	}
+	m.must("select pg_reload_conf()")
+	m.commitOn(m.url())
+	noError(m.t, c.Stop())
+	noError(m.t, c.Start())
+	m.awaitHolder(c)
+}
+
+// writeHBA replaces the pg_hba.conf of a copy's server, and has it reloaded.
+func (m *managed) writeHBA(c *primarytest.Copy, content string) {
+	data := filepath.Join(c.Home(), "data")
+	noError(m.t, os.WriteFile(filepath.Join(data, "pg_hba.conf"), []byte(content), 0o600))
+	firstLine, _, _ := strings.Cut(textOfFile(m.t, filepath.Join(data, "postmaster.pid")), "\n")
+	postmaster, err := strconv.Atoi(firstLine)
+	noError(m.t, err)
+	noError(m.t, syscall.Kill(postmaster, syscall.SIGHUP))
+}
+
+// heldLoad commits in sessions that were opened before the server stopped admitting any.
+type heldLoad struct {
+	*managed
+	ended atomic.Int32 // sessions
+}
+
+func (m *managed) startHeldLoad() *heldLoad {
+	l := &heldLoad{managed: m}
+	ctx, cancel := context.WithCancel(m.t.Context())
+	var running sync.WaitGroup
+	m.t.Cleanup(running.Wait)
+	m.t.Cleanup(cancel)
+	for _, url := range []string{m.url(), m.url() + commitLocally} {
+		conn := openSession(m.t, url)
+		running.Go(func() {
+			defer l.ended.Add(1)
+			held := func(context.Context) (*pgx.Conn, error) { return conn, nil }
+			_ = ledger.Session(ctx, held, 5*time.Millisecond, m.ledger.Record(ledger.Insert)) // it ends with its server
+		})
+	}
+	return l
+}
+
+func (l *heldLoad) awaitCommits() {
+	l.t.Helper()
+	before := l.ledger.Len()
+	eventually(l.t, "the load commits", func() (bool, string) { return l.ledger.Len() >= before+20, "" })
+	if l.ended.Load() > 0 {
+		l.t.Fatal("a session has ended")
+	}
+}
+
+// failOverInOutage restarts all nodes, which must get the WAL again. It then kills them, lets the clients try for as long as the
+// server runs, and kills the holder's machine. It returns once the nodes follow a spare.
+func (l *heldLoad) failOverInOutage(holder *primarytest.Copy) (successor *primarytest.Copy) {
+	startNodes := func() {
+		for _, n := range l.nodes {
+			noError(l.t, n.StartAgain(l.t.Context()))
+		}
+	}
+	l.awaitCommits()
+	l.killNodes()
+	startNodes()
+	l.awaitCommits()
+
+	successor = l.addSpare()
+	l.awaitCommits()
+	const paused, continued = "the server is paused", "the server continues"
+	l.killNodes()
+	eventually(l.t, paused, func() (bool, string) {
+		log := holder.Log()
+		return strings.LastIndex(log, paused) > strings.LastIndex(log, continued), ""
+	})
+	noError(l.t, holder.KillMachine())
+	startNodes()
+	l.awaitView("the spare has taken over", func(v *pb.PrimaryView) bool { return v.Holder.GetAddress() == successor.Address && v.Followed != "" })
+	return successor
+}
+
+func TestPromiseWithAllConnectionsInUse_Slow(t *testing.T) {
+	t.Parallel()
+	m := newManaged(t, 3)
+	holder := m.create()
+	m.restartWith(holder, "max_connections = 10")
+	load := m.startHeldLoad()
+	var idle []*pgx.Conn
+	eventually(t, "all connections are in use", func() (bool, string) {
+		conn, err := pgx.Connect(withPatience(t), m.url())
+		if err == nil {
+			t.Cleanup(func() { _ = conn.Close(context.Background()) }) // its server is gone
+			idle = append(idle, conn)
+		}
+		return len(idle) == 8, fmt.Sprint(len(idle), " are idle; ", err)
+	})
+	_, err := pgx.Connect(withPatience(t), m.url())
+	wantText(t, fmt.Sprint(err), "too many clients")
+	load.failOverInOutage(holder)
+	m.wantLedger()
+}
+
+func TestPromiseWithNobodyAdmitted_Slow(t *testing.T) {
+	t.Parallel()
+	m := newManaged(t, 3)
+	holder := m.create()
+	admitting := textOfFile(t, filepath.Join(holder.Home(), "data", "pg_hba.conf"))
+	load := m.startHeldLoad()
+	m.writeHBA(holder, "local all all reject\nhost all,replication all all reject\n")
+	eventually(t, "nobody is admitted", func() (bool, string) {
+		conn, err := pgx.Connect(withPatience(t), m.url())
+		if err == nil {
+			noError(t, conn.Close(t.Context()))
+		}
+		return strings.Contains(fmt.Sprint(err), "rejects connection"), fmt.Sprint(err)
+	})
+	successor := load.failOverInOutage(holder)
+	m.awaitLog(successor, "ready to accept connections")
+	m.writeHBA(successor, admitting)
+	m.wantLedger()
+}
+
+// PostgreSQL keeps its previous rules if the file is empty, but does not start with it.
+func TestPromiseWithEmptyHBA_Slow(t *testing.T) {
+	t.Parallel()
+	m := newManaged(t, 1)
+	holder := m.create()
+	load := m.startHeldLoad()
+	m.writeHBA(holder, "")
+	m.awaitLog(holder, "contains no entries")
+	load.failOverInOutage(holder)
+	m.wantLedger()
+}
+
+func TestPromiseWithoutWALSenders_Slow(t *testing.T) {
+	t.Parallel()
+	m := newManaged(t, 3)
+	holder := m.create()
+	m.restartWith(holder, "max_wal_senders = 0", "max_replication_slots = 0")
+	want(t, m.url(), "show max_wal_senders", "0")
+	m.startHeldLoad().failOverInOutage(holder)
+	m.wantLedger()
+	m.commitOn(m.url())
+}
+
+func TestPromiseWithWeakSettings_Slow(t *testing.T) {
+	t.Parallel()
+	m := newManaged(t, 1)
+	holder := m.create()
+	const settings = `select string_agg(setting, ',' order by name) from pg_settings
+		where name in ('fsync', 'synchronous_standby_names', 'wal_level', 'wal_sync_method')`
+	const forced = "on,,replica,fdatasync"
+	m.restartWith(holder, "fsync = off", "wal_sync_method = open_datasync", "synchronous_standby_names = 'absent'", "wal_level = minimal", "max_wal_senders = 0")
+	want(t, m.url(), settings, forced)
+	shows(t, m.node(), 1, "doctor", "^WARNING failover: .*its configuration says minimal")
+
+	// With minimal, this table would be synced instead of logged.
+	m.must("create table log as select generate_series(1, 100000) i")
+	m.startHeldLoad().failOverInOutage(holder)
+	m.wantLedger()
+	want(t, m.url(), countLog, "100000")
+	want(t, m.url(), settings, forced)
+}
