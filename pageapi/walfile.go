@@ -32,6 +32,9 @@ type WALContent struct {
 	// Abandoned counts the bytes at the end of a segment that lie beyond a fork of main's ancestry. It is 0 if a
 	// lineage was specified.
 	Abandoned int
+	// Unconfirmed counts the bytes at the end of a segment that a failover of "everpage primary" might discard, because no majority
+	// is known to have them. It is 0 if a lineage was specified.
+	Unconfirmed int
 }
 
 // FetchWAL returns what a WAL archive would have under a name: a segment, or a timeline's history. An unfinished
@@ -64,11 +67,12 @@ func (c *Client) FetchWAL(ctx context.Context, branch uint32, name string) (WALC
 			continue
 		}
 		content, certain, err := readWALFile(ctx, p.n, branch, name)
-		if s.add(p.n, content, certain, err); s.finished {
+		s.add(p.n, content, certain, err)
+		if s.finished && s.unconfirmed == 0 {
 			break
 		}
 	}
-	return WALContent{s.best, s.abandoned}, s.err()
+	return WALContent{Data: s.best, Abandoned: s.abandoned, Unconfirmed: s.unconfirmed}, s.err()
 }
 
 type probed struct {
@@ -99,7 +103,8 @@ func readWALFile(ctx context.Context, n *node, branch uint32, name string) (cont
 	for err == nil {
 		var m *pb.ReadWALFileResponse
 		if m, err = s.Recv(); err == nil {
-			content, certain = WALContent{append(content.Data, m.Data...), int(m.AbandonedBytes)}, m.EndLsn == 0
+			content = WALContent{Data: append(content.Data, m.Data...), Abandoned: int(m.AbandonedBytes), Unconfirmed: int(m.UnconfirmedBytes)}
+			certain = m.EndLsn == 0
 		}
 	}
 	if errors.Is(err, io.EOF) {
@@ -110,12 +115,13 @@ func readWALFile(ctx context.Context, n *node, branch uint32, name string) (cont
 
 // walSearch combines the nodes' answers about one file.
 type walSearch struct {
-	name      string
-	best      []byte
-	used      int // length of best without its padding
-	abandoned int
-	finished  bool // nothing can be added to best
-	certain   bool
+	name        string
+	best        []byte
+	used        int // length of best without its padding
+	abandoned   int
+	unconfirmed int  // the least that a node with the file has reported
+	finished    bool // nothing can be added to best
+	certain     bool
 
 	missing     error   // of a node that has not received the file yet
 	removed     []error // of nodes that should have the file and cannot read it
@@ -128,6 +134,9 @@ func (s *walSearch) add(n *node, answer WALContent, certain bool, err error) {
 	s.certain = s.certain || certain
 	switch status.Code(err) {
 	case codes.OK:
+		if s.best == nil || answer.Unconfirmed < s.unconfirmed {
+			s.unconfirmed = answer.Unconfirmed
+		}
 		if used := len(bytes.TrimRight(content, "\x00")); used > s.used {
 			_, notHistory := wal.ParseHistoryName(s.name)
 			s.best, s.used, s.finished = content, used, notHistory == nil || wal.MeasureSegment(s.name, content).Finished

@@ -69,6 +69,13 @@ func (r Request) restore(ctx context.Context) error {
 		}
 		clear(fetched[len(fetched)-content.Abandoned:])
 	}
+	// It could not follow a successor that lacks some of its WAL.
+	if content.Unconfirmed > 0 && r.Caller.Role == Standby && !r.Caller.pinsTimeline(ctx) {
+		if content.Unconfirmed >= len(fetched) {
+			return fmt.Errorf("a majority of the nodes has not confirmed %s yet; to replay it anyway, set recovery_target_timeline or --branch", r.Name)
+		}
+		clear(fetched[len(fetched)-content.Unconfirmed:])
+	}
 	own, err := os.ReadFile(r.ownPath())
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err

@@ -144,6 +144,29 @@ func TestParentTimelineGetsItsLastSegment(t *testing.T) {
 	}
 }
 
+func TestStandbyGetsOnlyConfirmedWAL(t *testing.T) {
+	confirmed, all := segment(1, 100), segment(1, 100, 20000, 0)
+	tail := len(all) - wal.MeasureSegment(name, confirmed).End
+	for _, c := range []struct {
+		signal      string
+		unconfirmed int
+		want        []byte
+	}{{"standby.signal", tail, confirmed}, {"standby.signal", len(all), nil}, {"recovery.signal", tail, all}} {
+		dir := server(t, c.signal)
+		path := filepath.Join(dir, "pg_wal", segmentTarget)
+		fetch := func(context.Context) (pageapi.WALContent, error) {
+			return pageapi.WALContent{Data: bytes.Clone(all), Unconfirmed: c.unconfirmed}, nil
+		}
+		err := Request{Caller: CallerOf(path), Name: name, Path: path, Fetch: fetch}.Run(t.Context())
+		if errors.Is(err, ErrMissing) {
+			path = filepath.Join(dir, "pg_wal", name)
+		}
+		if file, _ := os.ReadFile(path); !bytes.Equal(file, c.want) {
+			t.Errorf("with %s and %d unconfirmed bytes, the server has the wrong WAL; error: %v", c.signal, c.unconfirmed, err)
+		}
+	}
+}
+
 // The parent's segment would take the server beyond the fork.
 func TestNoFallbackToTheParentTimeline(t *testing.T) {
 	const parent = "000000010000000000000001"

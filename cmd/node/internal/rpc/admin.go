@@ -316,12 +316,13 @@ func (a *admin) ReadWALFile(req *pb.ReadWALFileRequest, s pb.AdminService_ReadWA
 			return s.Send(&pb.ReadWALFileResponse{AtLsn: uint64(at), Data: piece})
 		}))
 	}
-	var abandoned uint32
+	var abandoned, unconfirmed uint32
 	if req.Branch == 0 {
 		abandoned = files.Abandoned(req.Name)
+		unconfirmed = a.n.failover.Unconfirmed(s.Context(), req.Name)
 	}
 	return fail(files.Segment(s.Context(), req.Branch, req.Name, func(end pg.LSN, piece []byte) error {
-		return s.Send(&pb.ReadWALFileResponse{EndLsn: uint64(end), Data: piece, AbandonedBytes: abandoned})
+		return s.Send(&pb.ReadWALFileResponse{EndLsn: uint64(end), Data: piece, AbandonedBytes: abandoned, UnconfirmedBytes: unconfirmed})
 	}))
 }
 

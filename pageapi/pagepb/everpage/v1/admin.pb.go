@@ -4760,13 +4760,14 @@ func (x *ReadWALFileRequest) GetFromLsn() uint64 {
 }
 
 type ReadWALFileResponse struct {
-	state          protoimpl.MessageState `protogen:"open.v1"`
-	EndLsn         uint64                 `protobuf:"varint,1,opt,name=end_lsn,json=endLsn,proto3" json:"end_lsn,omitempty"` // end of this node's WAL in the segment, if another node may have more; else 0
-	Data           []byte                 `protobuf:"bytes,2,opt,name=data,proto3" json:"data,omitempty"`
-	AtLsn          uint64                 `protobuf:"varint,3,opt,name=at_lsn,json=atLsn,proto3" json:"at_lsn,omitempty"`                            // of the data, where from_lsn was given
-	AbandonedBytes uint32                 `protobuf:"varint,4,opt,name=abandoned_bytes,json=abandonedBytes,proto3" json:"abandoned_bytes,omitempty"` // trailing bytes of a whole segment that are not in main's ancestry
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	state            protoimpl.MessageState `protogen:"open.v1"`
+	EndLsn           uint64                 `protobuf:"varint,1,opt,name=end_lsn,json=endLsn,proto3" json:"end_lsn,omitempty"` // end of this node's WAL in the segment, if another node may have more; else 0
+	Data             []byte                 `protobuf:"bytes,2,opt,name=data,proto3" json:"data,omitempty"`
+	AtLsn            uint64                 `protobuf:"varint,3,opt,name=at_lsn,json=atLsn,proto3" json:"at_lsn,omitempty"`                                  // of the data, where from_lsn was given
+	AbandonedBytes   uint32                 `protobuf:"varint,4,opt,name=abandoned_bytes,json=abandonedBytes,proto3" json:"abandoned_bytes,omitempty"`       // trailing bytes of a whole segment that are not in main's ancestry
+	UnconfirmedBytes uint32                 `protobuf:"varint,5,opt,name=unconfirmed_bytes,json=unconfirmedBytes,proto3" json:"unconfirmed_bytes,omitempty"` // trailing bytes of a whole segment that a failover of "everpage primary" might discard
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *ReadWALFileResponse) Reset() {
@@ -4823,6 +4824,13 @@ func (x *ReadWALFileResponse) GetAtLsn() uint64 {
 func (x *ReadWALFileResponse) GetAbandonedBytes() uint32 {
 	if x != nil {
 		return x.AbandonedBytes
+	}
+	return 0
+}
+
+func (x *ReadWALFileResponse) GetUnconfirmedBytes() uint32 {
+	if x != nil {
+		return x.UnconfirmedBytes
 	}
 	return 0
 }
@@ -7766,12 +7774,13 @@ const file_everpage_v1_admin_proto_rawDesc = "" +
 	"\x12ReadWALFileRequest\x12\x16\n" +
 	"\x06branch\x18\x01 \x01(\rR\x06branch\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x19\n" +
-	"\bfrom_lsn\x18\x03 \x01(\x04R\afromLsn\"\x82\x01\n" +
+	"\bfrom_lsn\x18\x03 \x01(\x04R\afromLsn\"\xaf\x01\n" +
 	"\x13ReadWALFileResponse\x12\x17\n" +
 	"\aend_lsn\x18\x01 \x01(\x04R\x06endLsn\x12\x12\n" +
 	"\x04data\x18\x02 \x01(\fR\x04data\x12\x15\n" +
 	"\x06at_lsn\x18\x03 \x01(\x04R\x05atLsn\x12'\n" +
-	"\x0fabandoned_bytes\x18\x04 \x01(\rR\x0eabandonedBytes\"R\n" +
+	"\x0fabandoned_bytes\x18\x04 \x01(\rR\x0eabandonedBytes\x12+\n" +
+	"\x11unconfirmed_bytes\x18\x05 \x01(\rR\x10unconfirmedBytes\"R\n" +
 	"\x0eSetNodeRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x16\n" +
 	"\x06action\x18\x02 \x01(\tR\x06action\x12\x14\n" +
