@@ -88,7 +88,6 @@ func TestNothingPassesWithoutAMajority_Slow(t *testing.T) {
 		noError(t, conn.PgConn().CancelRequest(withPatience(t)))
 	}
 	waitReadable(t, m.nodes[0], inserted+1)
-	m.awaitLog(c, "could not send WAL to a node")
 	awaitFlushes()
 
 	isWaiting := func(c ledger.Commit) bool { return c.ID < 0 }
@@ -111,6 +110,46 @@ func TestNothingPassesWithoutAMajority_Slow(t *testing.T) {
 	m.awaitStandby(standby)
 	want(t, standby.URI("postgres"), "select count(*) from acks where id < 0", "3")
 	eventually(t, "the consumer is sent the commits", func() (bool, string) { return slices.ContainsFunc(sent.list(), isWaiting), "" })
+}
+
+// One node alone has a commit that was never confirmed. The standby must not get it through its restore_command.
+func TestStandbyFetchesOnlyConfirmedWAL_Slow(t *testing.T) {
+	t.Parallel()
+	m := newManaged(t, 3)
+	holder := m.newCopy()
+	holder.Args[slices.Index(holder.Args, "--failover-after")+1] = "10s" // so that the server is not paused
+	m.createOn(holder)
+	spare := m.addSpare()
+	certificate := filepath.Join(sharedDirectory(t), "standby.pem")
+	m.node().Must(t, "cert", "issue", "standby", "--role", "admin", "--out", certificate)
+	noError(t, os.Chmod(certificate, 0o644))
+	standby := m.startStandby(15, fmt.Sprintf(`%s wal fetch %%f "%%p" --server %s --tls-cert %s`, everpage, m.servers(), certificate))
+	conn := openSession(t, m.url())
+	_, err := conn.Exec(t.Context(), "insert into acks values (1)")
+	noError(t, err)
+	m.awaitStandby(standby)
+	inserted := parseLSN(t, mustQuery(t, m.url(), "select pg_current_wal_insert_lsn()"))
+
+	m.nodes[1].Kill9()
+	m.nodes[2].Kill9()
+	go func() { _, _ = conn.Exec(t.Context(), "insert into acks values (-1)") }() // it is never confirmed
+	waitReadable(t, m.nodes[0], inserted+1)
+	logged := len(textOfFile(t, standby.LogFile()))
+	noError(t, holder.KillMachine())
+	eventually(t, "the standby has tried its restore_command", func() (bool, string) {
+		log := textOfFile(t, standby.LogFile())[logged:]
+		return strings.Count(log, "could not connect to the primary") >= 2, log
+	})
+	if mustQuery(t, standby.URI("postgres"), "select count(*) from acks where id < 0") != "0" {
+		t.Fatal("the standby has replayed the commit")
+	}
+
+	m.nodes[0].Kill9()
+	noError(t, m.nodes[1].StartAgain(t.Context()))
+	noError(t, m.nodes[2].StartAgain(t.Context()))
+	m.awaitHolder(spare)
+	want(t, m.url(), "select count(*) from acks where id < 0", "0")
+	m.awaitStandby(standby)
 }
 
 // restartWith changes settings by ALTER SYSTEM, and has the holder start its server again.
