@@ -62,7 +62,8 @@ func (b *builder) control(context.Context) error {
 	}
 	c.Copy.Time = c.Time
 	c.Copy.OldestActiveXID = 0
-	c.Copy.LogicalDecoding = c.Copy.LogicalDecoding && b.o.Inheritance != nil && b.o.Inheritance.LogicalSlots
+	// The base backup's value may be outdated. A server that finds it off logs the change, which an inherited slot cannot decode.
+	c.Copy.LogicalDecoding = c.Major >= 19 && b.o.Inheritance != nil && b.o.Inheritance.LogicalSlots
 	if c.Major >= 17 {
 		c.Copy.WALLevel = c.WALLevel
 	}
