@@ -19,8 +19,9 @@ func newReleasedManaged(t *testing.T, release string, nodes int) *managed {
 	cluster, err := nodetest.StartCluster(t.Context(), nodes, config, nil)
 	noError(t, err)
 	t.Cleanup(func() {
-		for _, n := range cluster.Nodes {
-			if log := n.Log(); t.Failed() {
+		if t.Failed() {
+			for _, n := range cluster.Nodes {
+				log := n.Log()
 				t.Logf("log of the node at %s:\n%s", n.Address(), log[max(0, len(log)-12000):])
 			}
 		}
