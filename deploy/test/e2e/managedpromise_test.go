@@ -69,7 +69,7 @@ func TestNothingPassesWithoutAMajority_Slow(t *testing.T) {
 	m.nodes[1].Kill9()
 	m.nodes[2].Kill9()
 	before := ask(progress)
-	inserted := parseLSN(t, ask("select pg_current_wal_insert_lsn()::text"))
+	confirmed := parseLSN(t, ask("select pg_current_wal_flush_lsn()::text"))
 	outcomes := make(chan error, len(writers))
 	for i, conn := range writers {
 		go func() {
@@ -87,7 +87,7 @@ func TestNothingPassesWithoutAMajority_Slow(t *testing.T) {
 	for _, conn := range writers[:2] {
 		noError(t, conn.PgConn().CancelRequest(withPatience(t)))
 	}
-	waitReadable(t, m.nodes[0], inserted+1)
+	waitReadable(t, m.nodes[0], confirmed+1) // the writers may be queued behind another flush
 	awaitFlushes()
 
 	isWaiting := func(c ledger.Commit) bool { return c.ID < 0 }
@@ -100,7 +100,7 @@ func TestNothingPassesWithoutAMajority_Slow(t *testing.T) {
 	if slices.ContainsFunc(sent.list(), isWaiting) {
 		t.Error("the consumer was sent a commit")
 	}
-	want(t, standby.URI("postgres"), fmt.Sprintf("select pg_last_wal_receive_lsn() <= '%s'", inserted), "t")
+	want(t, standby.URI("postgres"), fmt.Sprintf("select pg_last_wal_receive_lsn() <= '%s'", confirmed), "t")
 
 	noError(t, m.nodes[1].StartAgain(t.Context()))
 	for range writers {
