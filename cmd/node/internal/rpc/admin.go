@@ -39,7 +39,8 @@ func (a *admin) Attach(ctx context.Context, req *pb.AttachRequest) (*pb.AttachRe
 		return nil, adminError(err)
 	}
 	switch {
-	case req.DryRun && req.Followed && a.n.cluster.State().Follow.Sender != "": // the nodes need nothing of that server
+	case req.DryRun && req.Followed && a.n.cluster.State().Follow.Sender != "":
+		resp.Checks = checksToWire(a.n.follow.CheckSender(ctx))
 		return resp, nil
 	case req.DryRun && req.Followed:
 		followed := a.n.cluster.State().Follow
@@ -315,12 +316,13 @@ func (a *admin) ReadWALFile(req *pb.ReadWALFileRequest, s pb.AdminService_ReadWA
 			return s.Send(&pb.ReadWALFileResponse{AtLsn: uint64(at), Data: piece})
 		}))
 	}
-	var abandoned uint32
+	var abandoned, unconfirmed uint32
 	if req.Branch == 0 {
 		abandoned = files.Abandoned(req.Name)
+		unconfirmed = a.n.failover.Unconfirmed(s.Context(), req.Name)
 	}
 	return fail(files.Segment(s.Context(), req.Branch, req.Name, func(end pg.LSN, piece []byte) error {
-		return s.Send(&pb.ReadWALFileResponse{EndLsn: uint64(end), Data: piece, AbandonedBytes: abandoned})
+		return s.Send(&pb.ReadWALFileResponse{EndLsn: uint64(end), Data: piece, AbandonedBytes: abandoned, UnconfirmedBytes: unconfirmed})
 	}))
 }
 
