@@ -15,6 +15,7 @@ import (
 
 	"everpage/cluster"
 	"everpage/cmd/internal/branchquorum"
+	"everpage/cmd/internal/threads"
 	"everpage/cmd/node/internal/ackmark"
 	"everpage/cmd/node/internal/duty"
 	"everpage/pageapi/walproto"
@@ -129,6 +130,7 @@ func (c *senderConn) receive() error {
 
 // store appends a frame, and acknowledges the end of a batch.
 func (c *senderConn) store(frame walproto.Frame) error {
+	threads.NoteRequest()
 	w := c.feed
 	if err := w.Append(frame.LSN, frame.WAL); err != nil {
 		return w.acceptor.record(err)

@@ -96,6 +96,7 @@ func (in *ingester) ingest(ctx context.Context, w *lineageWAL, notify func()) er
 	}
 	r.Seek(max(p.Progress().Resume, w.st.Begin))
 	last, records, announced := p.Progress().Readable, uint64(0), w.st.Imported
+	var began time.Time // of the last round
 	for {
 		if err := p.Drain(ctx, r); err != nil {
 			if ctx.Err() != nil || errors.Is(err, chunk.ErrFull) || errors.Is(err, wal.ErrSpoolClosed) {
@@ -125,8 +126,16 @@ func (in *ingester) ingest(ctx context.Context, w *lineageWAL, notify func()) er
 		if err := w.spool.WaitDurable(ctx, r.Received()); err != nil {
 			return err
 		}
+		if w.st.Sender != "" && retry.Sleep(ctx, time.Until(began.Add(senderRound))) != nil {
+			return context.Cause(ctx)
+		}
+		began = time.Now()
 	}
 }
+
+// senderRound is the least time between two rounds of ingest while a mount sends the WAL. A round for each flush would wake
+// another thread while the commit waits.
+const senderRound = 5 * time.Millisecond
 
 // ingestTail ingests the WAL that is in the spool now.
 func (w *lineageWAL) ingestTail(ctx context.Context) error {
