@@ -226,12 +226,12 @@ start_copy() {
 	[ "$(id -u)" != 0 ] || user=(--user "$account")
 	: >"$dir/$1.log"
 	background "$1" "$everpage" primary "$copies/$1" --disk "$(cat "$dir/limit")" --create --advertise "$(address "$1")" \
-		--server "$(servers)" --token-file "$dir/token" --pg-bin "$bin" "${user[@]}" -- -k '' -c "hba_file=$dir/pg_hba.conf"
+		--server "$(servers)" --token-file "$dir/token" --pg-bin "$bin" "${user[@]}" -- -k /tmp -c "hba_file=$dir/pg_hba.conf"
 	await "$1" "the nodes to list it" has_any_role "$1"
 }
 
 create_database() {
-	echo 'host all,replication all 127.0.0.1/32 trust' >"$dir/pg_hba.conf"
+	printf '%s\n' 'local all all trust' 'host all,replication all 127.0.0.1/32 trust' >"$dir/pg_hba.conf"
 	chmod 644 "$dir/pg_hba.conf"
 	(umask 077 && client cert token db >"$dir/token")
 	start_copy primary

@@ -41,14 +41,22 @@ func (c *Client) Line(ctx context.Context, at Position) (*Line, error) {
 // ReadWAL passes fn the available WAL from at onward, within the segment and timeline of at. It uses the first node
 // that has any. next is the end of the WAL delivered, or at if no node has more.
 func (c *Client) ReadWAL(ctx context.Context, l *Line, at pg.LSN, fn func(at pg.LSN, piece []byte) error) (next pg.LSN, err error) {
+	return c.readLine(ctx, l, l.request(at), fn)
+}
+
+func (l *Line) request(at pg.LSN) *pb.ReadWALFileRequest {
+	segment := wal.Segment{Timeline: l.History.TimelineAt(at), Number: l.SegmentSize().Number(at)}
+	return &pb.ReadWALFileRequest{Branch: l.Branch, Name: segment.Name(l.SegmentSize()), FromLsn: uint64(at)}
+}
+
+func (c *Client) readLine(ctx context.Context, l *Line, req *pb.ReadWALFileRequest, fn func(at pg.LSN, piece []byte) error) (pg.LSN, error) {
+	at := pg.LSN(req.FromLsn)
 	nodes, err := c.seedNodes()
 	if err != nil {
 		return at, err
 	}
-	segment := wal.Segment{Timeline: l.History.TimelineAt(at), Number: l.SegmentSize().Number(at)}
-	req := &pb.ReadWALFileRequest{Branch: l.Branch, Name: segment.Name(l.SegmentSize()), FromLsn: uint64(at)}
 	// A node has the timeline as far as any branch went on it, which may be beyond the point where this line left it.
-	_, until, _ := l.History.Range(segment.Timeline)
+	_, until, _ := l.History.Range(l.History.TimelineAt(at))
 	var errs []error
 	for _, n := range nodes {
 		next, err := readWAL(ctx, n, req, until, fn)
@@ -119,7 +127,9 @@ func (c *Client) FollowWAL(ctx context.Context, tli pg.TimelineID, at pg.LSN, fn
 			return left, next, nil
 		}
 		before := at
-		at, err = c.ReadWAL(ctx, line, at, fn)
+		req := line.request(at)
+		req.Confirmed = true // a standby with any other could follow no successor
+		at, err = c.readLine(ctx, line, req, fn)
 		if CodeOf(err) == Unavailable && ctx.Err() == nil { // a node may restart
 			err = nil
 		}

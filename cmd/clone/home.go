@@ -156,6 +156,11 @@ func (h Home) log(name string) string     { return filepath.Join(h.dir(name), "s
 func (h Home) mountLog(name string) string {
 	return filepath.Join(h.dir(name), "mount.log")
 }
+
+// OpenMountLog opens the log of the process that mounts a restore at a directory.
+func (h Home) OpenMountLog(dir string) (*os.File, error) {
+	return os.Open(h.mountLog(restoreName(dir)))
+}
 func (h Home) processes(name string) string   { return filepath.Join(h.dir(name), "processes.json") }
 func (h Home) pidFile(name string) pidFile    { return pidFile(h.data(name) + "/postmaster.pid") }
 func (h Home) mountOutput(name string) string { return filepath.Join(h.dir(name), "mount.out") }

@@ -61,7 +61,7 @@ func (c *testNodes) start(source WAL, end pg.LSN) *Sender {
 	running.Go(func() { _ = s.Run(c.t.Context()) })
 	c.t.Cleanup(func() {
 		running.Wait()
-		time.Sleep(time.Minute) // for the nodes to notice
+		_ = retry.Sleep(context.Background(), time.Minute) // for the nodes to notice
 	})
 	return s
 }

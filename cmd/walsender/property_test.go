@@ -15,6 +15,7 @@ import (
 	"everpage/wal"
 	"everpage/wal/live"
 	"everpage/wal/pg"
+	"everpage/wal/retry"
 	"everpage/wal/waltest"
 )
 
@@ -288,7 +289,7 @@ func TestFaultyFlushesAreCaught(t *testing.T) {
 		"it returns once one node has the WAL": func(_ context.Context, log *live.Log, sender *Sender, segment uint64) error {
 			end, err := log.Flush(segment)
 			for sender.Offer(end); err == nil && !sender.IsDelivered(); {
-				time.Sleep(100 * time.Microsecond)
+				_ = retry.Sleep(ctx, 100*time.Microsecond) // the loop asks again
 			}
 			return err
 		},

@@ -62,6 +62,7 @@ func (m *Machine) Start(ctx context.Context, id string) (primary.Server, error) 
 	}
 	s := &server{process: p, cleared: make(chan struct{})}
 	go m.clearAfter(s, dir)
+	go m.forwardMountLog(dir, s.cleared)
 	return s, nil
 }
 

@@ -21,6 +21,7 @@ import (
 	"everpage/deploy/test/internal/ledger"
 	"everpage/deploy/test/primarytest"
 	pb "everpage/pageapi/pagepb/everpage/v1"
+	"everpage/wal/pg"
 )
 
 func TestNothingPassesWithoutAMajority_Slow(t *testing.T) {
@@ -142,6 +143,9 @@ func TestStandbyFetchesOnlyConfirmedWAL_Slow(t *testing.T) {
 	})
 	if mustQuery(t, standby.URI("postgres"), "select count(*) from acks where id < 0") != "0" {
 		t.Fatal("the standby has replayed the commit")
+	}
+	if end := m.followWAL(inserted - 8); end > inserted+1 { // as the SQL endpoint does for a standby
+		t.Errorf("the WAL is streamed up to %s, but is confirmed only up to %s", end, inserted)
 	}
 
 	m.nodes[0].Kill9()
@@ -314,4 +318,21 @@ func TestPromiseWithWeakSettings_Slow(t *testing.T) {
 	m.wantLedger()
 	want(t, m.url(), countLog, "100000")
 	want(t, m.url(), settings, forced)
+}
+
+// followWAL returns how far the WAL of the first directory is streamed within a second.
+func (m *managed) followWAL(from pg.LSN) pg.LSN {
+	client, err := m.node().Client()
+	noError(m.t, err)
+	defer client.Close()
+	ctx, cancel := context.WithTimeout(m.t.Context(), time.Second)
+	defer cancel()
+	_, _, err = client.FollowWAL(ctx, 2, from, func(at pg.LSN, piece []byte) error {
+		from = at + pg.LSN(len(piece))
+		return nil
+	})
+	if ctx.Err() == nil {
+		m.t.Fatal(err)
+	}
+	return from
 }

@@ -42,6 +42,17 @@ func (c *Coordinator) Unconfirmed(ctx context.Context, name string) uint32 {
 	return uint32(end - min(end, max(start, confirmed)))
 }
 
+// ConfirmedIn returns a position up to which every successor has a segment of main.
+func (c *Coordinator) ConfirmedIn(ctx context.Context, name string) pg.LSN {
+	size := wal.SegmentSize(c.cluster.State().SystemOf(0).WALSegmentSize)
+	unconfirmed := c.Unconfirmed(ctx, name)
+	segment, err := wal.ParseSegmentName(name, size)
+	if err != nil || unconfirmed == 0 { // another system may have another size
+		return ^pg.LSN(0)
+	}
+	return size.Start(segment.Number+1) - pg.LSN(unconfirmed)
+}
+
 // askMajority returns the position of main that a majority of the quorum has stored.
 func (c *Coordinator) askMajority(ctx context.Context, s *cluster.State, own pg.LSN) pg.LSN {
 	reports := c.opt.Peers.Progress(ctx, c.cluster)

@@ -338,7 +338,10 @@ func (f *Follower) followLineage(ctx context.Context, st target, pending *pendin
 		}
 		pending = nil
 	}
-	w := &feed{lineageWAL: spooled, admission: f.admission, control: f.control, status: f.status, slots: f.Slots, host: f.Host, config: f.Config, throttle: &f.throttle}
+	w := &feed{
+		lineageWAL: spooled, admission: f.admission, control: f.control, status: f.status, slots: f.Slots, host: f.Host, config: f.Config,
+		throttle: &f.throttle,
+	}
 	w.pace = spooled.newSlotPacer()
 	onState := func(s stream.Status) {
 		w.pace.watch.Forget()

@@ -203,5 +203,5 @@ func (h *Host) StreamsDirectly() bool {
 	if s.Follow.Sender != "" {
 		return h.Chosen(s, id)
 	}
-	return h.Chosen(s, id) || h.needed.Load() || h.ChecksGap.Load() && !fsm.Retired(s, id)
+	return h.Chosen(s, id) || h.needed.Load() || (h.ChecksGap.Load() && !fsm.Retired(s, id))
 }

@@ -88,7 +88,7 @@ func TestVoteAfterDamage(t *testing.T) {
 
 			check := func(when string, want bool) {
 				t.Helper()
-				if end, err := l.vote(); (err == nil) != want || want && end < acknowledged {
+				if end, err := l.vote(); (err == nil) != want || (want && end < acknowledged) {
 					t.Fatalf("%s: vote %s, error %v; it has acknowledged %s", when, end, err, acknowledged)
 				}
 			}

@@ -312,7 +312,18 @@ func (a *admin) ReadWALFile(req *pb.ReadWALFileRequest, s pb.AdminService_ReadWA
 	}
 	defer release()
 	if req.FromLsn != 0 {
+		limit := ^pg.LSN(0)
+		if req.Confirmed {
+			limit = a.n.failover.ConfirmedIn(s.Context(), req.Name)
+		}
+		if limit <= pg.LSN(req.FromLsn) {
+			return status.Error(codes.NotFound, "no majority of the nodes is known to have more WAL")
+		}
 		return fail(files.Part(s.Context(), req.Branch, req.Name, pg.LSN(req.FromLsn), func(at pg.LSN, piece []byte) error {
+			if at >= limit {
+				return nil
+			}
+			piece = piece[:min(pg.LSN(len(piece)), limit-at)]
 			return s.Send(&pb.ReadWALFileResponse{AtLsn: uint64(at), Data: piece})
 		}))
 	}

@@ -4704,6 +4704,7 @@ type ReadWALFileRequest struct {
 	Branch        uint32                 `protobuf:"varint,1,opt,name=branch,proto3" json:"branch,omitempty"` // lineage; 0: main
 	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
 	FromLsn       uint64                 `protobuf:"varint,3,opt,name=from_lsn,json=fromLsn,proto3" json:"from_lsn,omitempty"` // where to start within a segment; 0: the whole segment, padded with zeros
+	Confirmed     bool                   `protobuf:"varint,4,opt,name=confirmed,proto3" json:"confirmed,omitempty"`            // with from_lsn: omit what a failover of "everpage primary" might discard
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4757,6 +4758,13 @@ func (x *ReadWALFileRequest) GetFromLsn() uint64 {
 		return x.FromLsn
 	}
 	return 0
+}
+
+func (x *ReadWALFileRequest) GetConfirmed() bool {
+	if x != nil {
+		return x.Confirmed
+	}
+	return false
 }
 
 type ReadWALFileResponse struct {
@@ -7770,11 +7778,12 @@ const file_everpage_v1_admin_proto_rawDesc = "" +
 	"\x10ReadTailResponse\x12\x19\n" +
 	"\blast_lsn\x18\x01 \x01(\x04R\alastLsn\x12\x17\n" +
 	"\aend_lsn\x18\x02 \x01(\x04R\x06endLsn\x12\x12\n" +
-	"\x04data\x18\x03 \x01(\fR\x04data\"[\n" +
+	"\x04data\x18\x03 \x01(\fR\x04data\"y\n" +
 	"\x12ReadWALFileRequest\x12\x16\n" +
 	"\x06branch\x18\x01 \x01(\rR\x06branch\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x19\n" +
-	"\bfrom_lsn\x18\x03 \x01(\x04R\afromLsn\"\xaf\x01\n" +
+	"\bfrom_lsn\x18\x03 \x01(\x04R\afromLsn\x12\x1c\n" +
+	"\tconfirmed\x18\x04 \x01(\bR\tconfirmed\"\xaf\x01\n" +
 	"\x13ReadWALFileResponse\x12\x17\n" +
 	"\aend_lsn\x18\x01 \x01(\x04R\x06endLsn\x12\x12\n" +
 	"\x04data\x18\x02 \x01(\fR\x04data\x12\x15\n" +
