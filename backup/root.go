@@ -44,6 +44,15 @@ type Sender struct {
 	Cluster   string   // ID of the cluster that has written the root
 	Earlier   []string `json:",omitempty"` // IDs of the lost ones whose latest directory that has yet to find
 	Machines  []string // that run it, or could take over
+	Kept      *Kept    `json:",omitempty"`
+}
+
+// Kept is what a root has of the files of "everpage primary" that the WAL does not rebuild.
+type Kept struct {
+	Directory string   // whose files they are
+	Pack      []byte   `json:",omitempty"` // of the configuration and the user's files, in an encrypted store
+	Names     []string `json:",omitempty"` // of the files that Pack lacks
+	Slots     []string `json:",omitempty"` // the names of the replication slots
 }
 
 // Root is the starting point for recovering a source: everything that a new cluster needs to continue from the store

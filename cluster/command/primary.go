@@ -20,8 +20,11 @@ type Primary struct {
 	Barred   []string `json:",omitempty"`
 	Released string   `json:",omitempty"`
 	// Shutdown is the checkpoint with which the last holder has stopped the primary, or 0. No server has started since.
-	Shutdown pg.LSN  `json:",omitempty"`
-	Spares   []Spare `json:",omitempty"`
+	Shutdown pg.LSN `json:",omitempty"`
+	// ShutdownUS is when that was recorded, in µs since 1970.
+	ShutdownUS int64   `json:",omitempty"`
+	Spares     []Spare `json:",omitempty"`
+	Kept       Kept    `json:",omitzero"` // see fsm.KeptOf
 
 	// Quorum is the one for which flushes must wait; see fsm.QuorumStateOf. QuorumEpoch is the index at which it was set.
 	Quorum      Quorum `json:",omitempty"`
@@ -107,9 +110,11 @@ type HandOver struct {
 
 // Order is an administrator's demand for one take-over.
 type Order struct {
-	ID     string   // random; empty: there is none
-	Force  bool     `json:",omitempty"` // it accepts the loss of commits
-	Target Position `json:",omitzero"`  // implies Force; zero: the end of the WAL
+	ID    string // random; empty: there is none
+	Force bool   `json:",omitempty"` // it accepts the loss of commits
+	// DiscardUnlogged accepts the loss of unlogged rows. It requires fsm.SenderFormat.
+	DiscardUnlogged bool     `json:",omitempty"`
+	Target          Position `json:",omitzero"` // implies Force; zero: the end of the WAL
 }
 
 // Failover describes an unattended take-over.
@@ -145,6 +150,7 @@ const (
 type ReleaseLock struct {
 	Tenure   string
 	Shutdown pg.LSN `json:",omitempty"` // the checkpoint of a clean shutdown
+	NowUS    int64  `json:",omitempty"` // µs since 1970; requires fsm.SenderFormat
 }
 
 // PutSpare records a spare, and forgets those that have not reported since a time. With Leave, it forgets that one too.

@@ -28,6 +28,7 @@ type RecoverPrimary struct {
 	// Sender and Primary are for fsm.Follow. They are empty if a server is attached.
 	Sender, Primary string
 	System          System
+	Kept            Kept `json:",omitzero"`
 }
 
 // ReportMachine tells a Recovery what a machine has.

@@ -103,6 +103,7 @@ const (
 	kindReportMachine
 	kindConfirmRecovery
 	kindAdvanceRecovery
+	kindPutKeptFiles
 )
 
 // known are all commands, once each.
@@ -120,7 +121,7 @@ var known = []Command{
 	&StartRefresh{}, &FinishRefresh{}, &FailRefresh{}, &SetStoreMark{}, &RecordCopy{}, &AcceptBranchLoss{},
 	&BeginTakeOver{}, &RevokeTakeOver{}, &RecoverTakeOvers{},
 	&HoldLock{}, &ReleaseLock{}, &PutSpare{}, &ChangeQuorum{}, &SettleQuorum{}, &SetHandOver{}, &SetOrder{},
-	&ReleaseDirectories{}, &RecoverPrimary{}, &ReportMachine{}, &ConfirmRecovery{}, &AdvanceRecovery{},
+	&ReleaseDirectories{}, &RecoverPrimary{}, &ReportMachine{}, &ConfirmRecovery{}, &AdvanceRecovery{}, &PutKeptFiles{},
 }
 
 // types are the known commands by kind.

@@ -186,6 +186,7 @@ func releaseLock(s *State, c *command.ReleaseLock) error {
 	switch {
 	case StandingOf(s, lock.Directory) == DirectoryFollowed:
 		s.Primary.Shutdown = c.Shutdown
+		s.Primary.ShutdownUS = c.NowUS
 	case lock.Directory == s.TakeOvers.Pending.ID && (QuorumStateOf(s) != QuorumUnknown || len(s.Primary.Pending.Quorum) > 0):
 		s.revokeUnattended() // not after a recovery, before which the lost nodes may have followed it
 	}
@@ -249,6 +250,9 @@ func (s *State) beginFailover(c *command.BeginTakeOver) {
 		s.Format = max(s.Format, SenderFormat)
 	}
 	s.Primary.Pending = command.Failover{To: c.Claim.Name, BeganUS: c.BeganUS, Order: c.Order, Quorum: *c.Quorum, Planned: true}
+	if s.Primary.Order.Force {
+		s.Primary.Kept.Current = false
+	}
 	if IsManaged(s) {
 		s.Primary.Pending.From = s.Primary.Server
 		s.Primary.Pending.Planned = s.Primary.Shutdown != 0
@@ -265,6 +269,9 @@ func (s *State) completeFailover(t command.TakeOver) {
 	}
 	if t.Unattended == 0 {
 		return
+	}
+	if replaced != "" {
+		s.Primary.Kept = before.Kept
 	}
 	if t.SendsWAL && len(before.Pending.Quorum) == 0 { // advanceRecovery has made it pending
 		s.Primary.Recovery = withoutSuccessor(before.Recovery, t.ID)

@@ -25,6 +25,7 @@ func recoverPrimary(s *State, c *command.RecoverPrimary) error {
 		s.followSender(c.Sender, c.Primary)
 	}
 	s.Primary.Recovery = new(c.Recovery)
+	s.Primary.Kept = c.Kept
 	s.Format = max(s.Format, SenderFormat)
 	return nil
 }

@@ -131,3 +131,36 @@ func TestRecoveryFollowsTheLatestDescendantOnceAllHaveReported(t *testing.T) {
 		t.Errorf("the retained directories are %v", got)
 	}
 }
+
+func TestKeptFilesAreFencedWithTheWAL(t *testing.T) {
+	l := sending(t)
+	put := func(directory string, sequence uint64) *command.PutKeptFiles {
+		return &command.PutKeptFiles{Directory: directory, Sequence: sequence}
+	}
+	wantKept := func(directory string, isCurrent bool) {
+		t.Helper()
+		if kept := KeptOf(l.s); kept.Directory != directory || kept.Current != isCurrent {
+			t.Errorf("got %+v", kept)
+		}
+	}
+	l.must(put("second", 2))
+	l.must(put("second", 2))
+	l.refused(put("second", 1), "later record")
+	l.must(&command.ReleaseLock{Tenure: "2"})
+	l.must(l.senderFailover("third", claim("3")))
+	l.refused(put("second", 3), "fenced")
+	l.refused(put("third", 1), "do not follow")
+	l.follow("third")
+	wantKept("second", true)
+
+	// The successor of a forced take-over ends before it has stored its files.
+	l.must(&command.SetOrder{Order: command.Order{ID: "o", Force: true}, Epoch: l.s.TakeOvers.Epoch})
+	l.must(&command.ReleaseLock{Tenure: "3"})
+	forced := l.senderFailover("fourth", claim("4"))
+	forced.Order = "o"
+	l.must(forced)
+	l.follow("fourth")
+	wantKept("second", false)
+	l.must(put("fourth", 1))
+	wantKept("fourth", true)
+}

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"syscall"
 	"time"
@@ -72,7 +73,7 @@ func (c *Client) CheckMounting() error {
 
 // MissingLibraries returns those entries of shared_preload_libraries that the server in a directory lacks.
 func MissingLibraries(list, bin string) (missing []string, _ error) {
-	for name := range strings.SplitSeq(list, ",") {
+	for _, name := range listElement.FindAllString(list, -1) {
 		name = strings.Trim(strings.TrimSpace(name), `"`)
 		if name == "" {
 			continue
@@ -91,3 +92,6 @@ func MissingLibraries(list, bin string) (missing []string, _ error) {
 	}
 	return missing, nil
 }
+
+// listElement matches an element of a setting that is a list. Quotes protect its commas.
+var listElement = regexp.MustCompile(`\s*"[^"]*"|[^,]+`)

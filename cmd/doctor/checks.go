@@ -92,10 +92,14 @@ func primary(r *Report) (list []Fault) {
 	// The others wait while one node takes the base backup.
 	importing := slices.ContainsFunc(r.Status.GetNodes(), func(n *pb.NodeStatus) bool { return n.FollowState == "importing" || n.FollowState == "catching up" })
 	if len(list) == 0 && (f.GetState() == "stopped" || (f.GetState() == "waiting" && !(importing && f.GetConsistentLsn() == 0))) {
+		cure := "correct that, then run: " + attach
+		if sendsWAL(r) {
+			cure = restoreAdvice(r) + `; with logging_collector, a server that has failed leaves its log in DIR/logs`
+		}
 		list = append(list, Fault{
 			Fault: "no WAL is being received from the " + server,
 			Cause: f.Message,
-			Cure:  "correct that, then run: " + attach,
+			Cure:  cure,
 
 			follows: deadNodesIn(r, f.Message),
 		})

@@ -135,6 +135,7 @@ func checks(r *Report) []check {
 		{"leases", "the pages of all leases, and of this account's clones, are retained", leases, historyUnchecked, nil, ofSource},
 		{"mounts", "all mounts report and keep their limits, and no primary is still fetching its pages", mounts, mountsUnchecked, hasMounts, ofSource},
 		{"failover", "a copy runs the primary, and a spare can take over", failover, nil, hasCopies, ofSource},
+		{"kept files", "a successor would get all files, and no take-over has lost any", keptFiles, nil, sendsWAL, ofSource},
 		{"sort order", sortorder.NoDifference.String(), sortOrder, sortOrderUnchecked, sortsByLibrary, ofSource},
 		{"proof", proofWhat, proof, proofUnchecked, nil, ofSource},
 		{"production", "the role has its grants, and there are a retention, an object store and a proof", production, productionUnchecked, recordsServer, ofSource},

@@ -6,7 +6,6 @@ import (
 	"strings"
 
 	pb "everpage/pageapi/pagepb/everpage/v1"
-	"everpage/wal/stream"
 )
 
 // This file checks the copies of "everpage primary".
@@ -32,19 +31,6 @@ func pausedPrimary() Fault {
 	}
 }
 
-// tlsFaults reports keys that a successor would lack, because they are in a directory that is about to be deleted.
-func tlsFaults(r *Report) (list []Fault) {
-	for _, c := range r.Primary {
-		if c.Name == stream.NeedKeyOutside {
-			list = append(list, Fault{
-				Fault: "a failover would turn TLS off", Cause: "ssl_key_file is " + c.Message + ", and private keys are never copied",
-				Cure: "put the key and the certificate on each machine, outside of the directory of the command, and set their absolute paths",
-			})
-		}
-	}
-	return list
-}
-
 func failover(r *Report) (list []Fault) {
 	view := r.Status.Primary.View
 	for _, spare := range view.Spares {
@@ -64,7 +50,6 @@ func failover(r *Report) (list []Fault) {
 	if view.Phase != pb.PrimaryView_PHASE_MANAGED {
 		return list
 	}
-	list = append(list, tlsFaults(r)...)
 	const startCopy = `start "everpage primary", or read its log if it is running`
 	hasSpare := slices.ContainsFunc(view.Spares, func(spare *pb.PrimaryCopy) bool { return spare.Problem == "" })
 	if level := r.Status.Primary.OverriddenWalLevel; level != "" {

@@ -13,7 +13,9 @@ import (
 
 	"everpage/cmd/target"
 	"everpage/pageapi"
+	"everpage/pageapi/datadir"
 	pb "everpage/pageapi/pagepb/everpage/v1"
+	"everpage/wal/pg"
 	"everpage/wal/retry"
 )
 
@@ -28,14 +30,20 @@ func newHistoryHandOver(g *globals) *cobra.Command {
 even if that is part of a restart. Then keep the old server stopped: the nodes no longer acknowledge
 it, but it would accept asynchronous commits.
 
-The successor has the configuration that the nodes have captured last. Replication slots, statistics
-and the rows of unlogged tables are lost.
+The successor has the configuration that the nodes have captured last. It lacks the statistics, the
+replication slots and the rows of unlogged tables, so a server with slots or unlogged tables is
+refused without --force.
 
 After "everpage detach" of a database that "everpage primary" has run, this command undoes that.`,
 		Example: `  everpage history hand-over
   everpage history hand-over --cancel`,
 		Args: cobra.NoArgs,
-		RunE: func(cmd *cobra.Command, _ []string) error {
+		RunE: g.connected(func(cmd *cobra.Command, _ []string, client *pageapi.Client) error {
+			if !req.Cancel && !req.Force {
+				if err := refuseUnlogged(cmd.Context(), client); err != nil {
+					return err
+				}
+			}
 			return g.withAdmin(cmd.Context(), func(ctx context.Context, admin pb.AdminServiceClient) error {
 				if _, err := admin.HandOver(ctx, req); err != nil {
 					return err
@@ -46,11 +54,30 @@ After "everpage detach" of a database that "everpage primary" has run, this comm
 				}
 				return g.printf(cmd.OutOrStdout(), map[string]bool{"handed_over": !req.Cancel}, "%s\n", text)
 			})
-		},
+		}),
 	}
 	c.Flags().BoolVar(&req.Cancel, "cancel", false, "withdraw the permission")
-	commandLineOnly(c.Flags(), "cancel")
+	c.Flags().BoolVar(&req.Force, "force", false, "accept the loss of replication slots and unlogged rows")
+	commandLineOnly(c.Flags(), "cancel", "force")
 	return c
+}
+
+// refuseUnlogged fails if an attached server has unlogged relations.
+func refuseUnlogged(ctx context.Context, client *pageapi.Client) error {
+	view, err := client.WatchPrimary(ctx, &pb.WatchPrimaryRequest{})
+	if err != nil || view.Phase != pb.PrimaryView_PHASE_FOREIGN {
+		return err
+	}
+	src, err := client.Snapshot(ctx, pageapi.Position{})
+	if err != nil {
+		return err
+	}
+	return src.Relations(ctx, src.LSN(), func(r datadir.Relation) error {
+		if r.Fork == pg.InitFork {
+			return errors.New("the successor would have empty unlogged tables; run ALTER TABLE ... SET LOGGED, or add --force")
+		}
+		return nil
+	})
 }
 
 func newHistoryResume(g *globals) *cobra.Command {
@@ -77,9 +104,10 @@ and any commits that only a missing machine has are lost.`,
 }
 
 type failOver struct {
-	g             *globals
-	at            targetFlags
-	force, cancel bool
+	g               *globals
+	at              targetFlags
+	force, cancel   bool
+	discardUnlogged bool
 }
 
 func newHistoryFailOver(g *globals) *cobra.Command {
@@ -108,8 +136,9 @@ The order stays in force if this command is interrupted, until it is carried out
 	}
 	f.at.allFlags(c.Flags())
 	c.Flags().BoolVar(&f.force, "force", false, "take over although confirmed commits or pages may be lost")
+	c.Flags().BoolVar(&f.discardUnlogged, "discard-unlogged", false, "take over although the unlogged tables are too large to be passed on")
 	c.Flags().BoolVar(&f.cancel, "cancel", false, "withdraw an order that was not carried out")
-	commandLineOnly(c.Flags(), "force", "cancel", "lsn", "time", "xid", "name", "before", "branch")
+	commandLineOnly(c.Flags(), "force", "discard-unlogged", "cancel", "lsn", "time", "xid", "name", "before", "branch")
 	return c
 }
 
@@ -120,7 +149,7 @@ func (f *failOver) run(ctx context.Context, w io.Writer, client *pageapi.Client)
 		}
 		return f.g.printf(w, map[string]bool{"canceled": true}, "no failover is ordered\n")
 	}
-	order := &pb.FailoverOrder{Id: rand.Text(), Force: f.force}
+	order := &pb.FailoverOrder{Id: rand.Text(), Force: f.force, DiscardUnlogged: f.discardUnlogged}
 	asked, err := f.at.Parse()
 	if err != nil {
 		return err

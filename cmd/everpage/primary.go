@@ -53,9 +53,9 @@ With --create, a source without a database gets an empty one. The role postgres 
 
 The command prints a URL with which clients find the primary. Options after -- go to postgres. It
 sets fsync, wal_sync_method and synchronous_standby_names itself. On SIGTERM it shuts the server
-down, and a spare gets its settings, replication slots and statistics. After a crash those slots,
-the statistics, unlogged rows and asynchronous commits may be lost. While no majority of the nodes
-confirms this machine as the primary, its server is paused.
+down. A successor gets its configuration files, TLS keys and replication slots, and loses only what
+a restart on a disk would lose. While no majority of the nodes confirms this machine as the primary,
+its server is paused.
 
 DIR must be empty or absent at first. DIR/data is the data directory; do not start or stop a server
 there yourself. As root, the command runs the server as postgres.`,

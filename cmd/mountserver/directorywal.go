@@ -27,6 +27,7 @@ import (
 // The suffixes of the files beside a mount point.
 const (
 	followedSuffix = ".followed"  // a Followed in JSON
+	reloadedSuffix = ".reloaded"  // see LastReload
 	walLevelSuffix = ".wal_level" // see WriteOverriddenWALLevel
 )
 
@@ -63,7 +64,7 @@ func readOverriddenWALLevel(mountpoint string) string {
 
 // SideFiles returns the paths of the files beside a mount point.
 func SideFiles(mountpoint string) []string {
-	return []string{mountpoint + walLevelSuffix, mountpoint + followedSuffix}
+	return []string{mountpoint + reloadedSuffix, mountpoint + walLevelSuffix, mountpoint + followedSuffix}
 }
 
 // directoryWAL is the WAL of a directory's own timeline.

@@ -90,9 +90,12 @@ func Run(ctx context.Context, o Options) error {
 		protectFromOOMKiller(o.Log)
 	}
 	var log *walDisk
-	o.OpenWAL = func(dir *overlay.Dir) (_ fusefs.WALDisk, err error) {
+	o.OpenDisposable = func(dir *overlay.Dir) (_ fusefs.WALDisk, _ fusefs.Keeper, err error) {
 		log, err = openWALDisk(o, dir)
-		return log, err
+		if err != nil {
+			return nil, nil, err
+		}
+		return log, log.keeper, nil
 	}
 	mounted, unmount := context.WithCancel(context.WithoutCancel(ctx))
 	defer unmount()

@@ -25,11 +25,14 @@ type filesPublisher struct {
 
 // publish sends the files if they have changed, or if that is due. insist repeats a failed attempt at once.
 func (p *filesPublisher) publish(ctx context.Context, insist bool) error {
+	s := p.server
+	if s.dir.Disposable() { // it has a keeper instead
+		return nil
+	}
 	if err := p.mu.LockContext(ctx); err != nil {
 		return err
 	}
 	defer p.mu.Unlock()
-	s := p.server
 	dir, err := os.OpenRoot(s.Overlay) // the server's account must not lead a link out of it
 	if err != nil {
 		return err

@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"everpage/cmd/inquiry"
@@ -41,6 +42,9 @@ type walDisk struct {
 	sender func() *walsender.Sender
 	begun  chan struct{}
 
+	keeper *keeper
+	isOpen atomic.Bool // Open has succeeded
+
 	mu   sync.Mutex
 	kept []uint64 // the numbers of the segments that the server has removed, in order
 }
@@ -58,6 +62,10 @@ func openWALDisk(o Options, dir *overlay.Dir) (*walDisk, error) {
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("could not read pg_wal: %w", err), log.close())
 	}
+	w.keeper, err = newKeeper(o, w)
+	if err != nil {
+		return nil, errors.Join(err, log.close())
+	}
 	w.sender = sync.OnceValue(w.newSender)
 	return w, nil
 }
@@ -73,8 +81,21 @@ func (w *walDisk) newSender() *walsender.Sender {
 	return walsender.New(options)
 }
 
-// Open implements fusefs.WALDisk. The server takes the WAL that it finds for flushed, and shows its commits to clients.
-func (w *walDisk) Open(ctx context.Context) error { return w.sender().Await(ctx, w.first) }
+// Open implements fusefs.WALDisk. The server takes the WAL that it finds for flushed, and shows its commits to clients. It
+// also relies on the kept files that it finds.
+func (w *walDisk) Open(ctx context.Context) error {
+	if w.isOpen.Load() {
+		return nil
+	}
+	if err := w.sender().Await(ctx, w.first); err != nil {
+		return err
+	}
+	if err := w.keeper.begin(ctx); err != nil {
+		return err
+	}
+	w.isOpen.Store(true)
+	return nil
+}
 
 // Flush implements fusefs.WALDisk.
 func (w *walDisk) Flush(ctx context.Context, name string, check func() error) error {
@@ -109,6 +130,7 @@ func (w *walDisk) run(ctx context.Context) {
 	case <-w.begun:
 	}
 	working.Go(func() { w.sendAhead(ctx) })
+	working.Go(func() { w.keeper.run(ctx) })
 	working.Go(func() {
 		for retry.Sleep(ctx, retry.UntilTick(trimEvery)) == nil {
 			w.trim()

@@ -82,7 +82,7 @@ func (n *node) recoverSources(ctx context.Context, r *recovery.Recovery, plan *r
 		return fill(recovery.Target{
 			Dir: s.dir, Spool: s.path(spoolDir), SpoolReserve: n.cfg.spoolReserve(), Pack: s.path(packDir),
 			Objects: s.backend.Objects, Cluster: s.cluster, Store: s.store, Registry: s.registry, Log: s.log, Connector: n.cfg.connector(),
-			SetMajor: s.redoers.set,
+			SetMajor: s.redoers.set, Kept: s.kept,
 		})
 	})
 }

@@ -22,6 +22,7 @@ import (
 	"everpage/cmd/node/internal/duty"
 	"everpage/cmd/node/internal/follow"
 	"everpage/cmd/node/internal/inventory"
+	"everpage/cmd/node/internal/keptstore"
 	"everpage/cmd/node/internal/latest"
 	"everpage/cmd/node/internal/lead"
 	"everpage/cmd/node/internal/named"
@@ -38,6 +39,7 @@ import (
 const (
 	storeDir = "store"
 	spoolDir = "spool"
+	keptDir  = "kept" // has the chunks of the kept files of "everpage primary"
 	packDir  = "pack" // where objects are gathered that go to the object store
 
 	journalFile = "arrivals.json" // within storeDir, so that it goes with the lineages that it describes
@@ -58,6 +60,7 @@ type source struct {
 	journal  *clocks.Journal
 	redoers  redoers
 	registry *objectstore.Registry // nil without an object store
+	kept     *keptstore.Store
 
 	follower  *follow.Follower
 	accidents *accidents.Counter // see newAccidents
@@ -77,6 +80,7 @@ func (n *node) openSource(id string, backend *objectstore.Backend) (_ *source, e
 	if s.duties = &n.duties; id != "" {
 		s.duties = &duty.Board{Log: s.log, Speedup: n.duties.Speedup}
 	}
+	s.kept = &keptstore.Store{Dir: s.path(keptDir), Cluster: c, Secrets: n.keys, Peers: s.peers}
 	cfg := &n.cfg
 	s.store, err = chunk.Open(chunk.Options{
 		Dir: s.path(storeDir), RedoerOf: s.redoers.of, Logger: s.log, Shared: &n.shared.stores, CacheBytes: cfg.CacheBytes, MemtableBytes: cfg.RunBytes,
@@ -201,6 +205,7 @@ func (s *source) assemble(ctx context.Context, started time.Time) (err error) {
 		Journal:        s.journal,
 		Trimmer:        s.trimmer,
 		Keys:           n.keys,
+		Kept:           s.kept,
 		Log:            s.log,
 		Duties:         s.duties,
 	})
@@ -230,6 +235,7 @@ func (s *source) assemble(ctx context.Context, started time.Time) (err error) {
 	s.parts = append(s.parts, inspector.Run, s.follower.WatchStranded, s.services.Run,
 		func(ctx context.Context) error { return s.reportBacklog(ctx, objects) },
 		func(ctx context.Context) error { return waiter.Watch(ctx, s.duties) },
+		func(ctx context.Context) error { return s.kept.Run(ctx, s.duties) },
 		func(ctx context.Context) error { return usage.Measure(ctx, s.duties) },
 		func(ctx context.Context) error { return inventory.Report(ctx, s.cluster, s.store, s.duties) },
 		func(ctx context.Context) error { return lead.Run(ctx, leading) })
@@ -327,7 +333,7 @@ func (s *source) objectStore() *objectstore.Objects {
 	opt := objectstore.Options{
 		ClusterName: cfg.Cluster, Cluster: s.cluster, Store: s.store, Log: s.log, Duties: s.duties, Backend: s.backend, Registry: s.registry,
 		Peers: s.peers, Node: cfg.Node, Archive: s.follower.Archiver, Newest: s.named.Newest, HoldError: s.follower.Archiver.HoldError,
-		Data: s.dir, RepairArchive: s.follower.RepairArchive,
+		Data: s.dir, RepairArchive: s.follower.RepairArchive, Kept: s.kept, Encrypts: cfg.StoreKeys.Encrypts(),
 		Pack: s.path(packDir), PackBytes: int64(cfg.DiskBudget / 16),
 		Every: cfg.BackupEvery, ArchiveEvery: cfg.ArchiveEvery, Bytes: cfg.backupBytes(), Grace: cfg.GCGrace, Journal: s.journal,
 	}

@@ -41,7 +41,8 @@ type runner struct {
 
 	problem   error // of the last Machine.Check
 	checkAt   time.Time
-	failures  int // in a row
+	checked   string // PrimaryView.Configuration at that check
+	failures  int    // in a row
 	failedAt  time.Time
 	gaveWayAt time.Time
 	notBefore time.Time // of the next acquisition
@@ -123,9 +124,11 @@ func (r *runner) checkMachine(ctx context.Context, view *pb.PrimaryView) bool {
 	hasPassed := r.problem == nil && !r.checkAt.IsZero()
 	isNeeded := view.Phase != pb.PrimaryView_PHASE_EMPTY && view.Resumable == ""
 	isUrgent := view.Holder == nil && view.Phase != pb.PrimaryView_PHASE_FOREIGN
-	if !isNeeded || time.Now().Before(r.checkAt) || (hasPassed && isUrgent) {
+	isDue := view.Configuration != r.checked || !time.Now().Before(r.checkAt)
+	if !isNeeded || !isDue || (hasPassed && isUrgent && view.Configuration == r.checked) {
 		return false
 	}
+	r.checked = view.Configuration
 	before := r.problem
 	r.problem = r.Machine.Check(ctx, r.nodes.client())
 	r.checkAt = time.Now().Add(checkEvery)

@@ -25,7 +25,7 @@ var (
 )
 
 // streamWait is how long a shutdown is postponed while a new server is starting. One that is interrupted writes no shutdown
-// checkpoint, and its successor gets no replication slots.
+// checkpoint, and its successor gets no unlogged rows.
 const streamWait = 3 * time.Second
 
 // events is what attend tells supervise.
@@ -86,7 +86,7 @@ func (r *runner) serve(ctx context.Context, l *lock, id string) error {
 func (r *runner) retire(ctx context.Context, l *lock, id string) {
 	shutdown, err := r.Machine.Deliver(ctx, id)
 	if err != nil {
-		r.Log.Warn("a successor may lack the settings, slots and statistics", "error", err)
+		r.Log.Warn("a successor may lack the unlogged rows and the free space maps", "error", err)
 	}
 	r.release(ctx, l, shutdown)
 	if err := r.Machine.Retire(ctx, id); err != nil {
@@ -186,6 +186,7 @@ func (r *runner) attend(ctx context.Context, l *lock, id string, e events) {
 			signal(l.due)
 		}
 		if view.Followed == id {
+			r.checked = view.Configuration // this machine runs with it
 			r.announce(RoleHolder, view)
 			r.removeReplaced(ctx, view)
 		}

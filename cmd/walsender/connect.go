@@ -25,7 +25,7 @@ func (s *Sender) Run(ctx context.Context) error {
 	defer dialers.Wait()
 	defer cancel()
 	var dialing sync.Map // the set of addresses that have a goroutine
-	for ctx.Err() == nil && s.err() == nil {
+	for ctx.Err() == nil && s.Err() == nil {
 		for _, address := range s.missingAddresses() {
 			if _, isDialing := dialing.LoadOrStore(address, true); !isDialing {
 				dialers.Go(func() {
@@ -41,10 +41,11 @@ func (s *Sender) Run(ctx context.Context) error {
 		}
 	}
 	s.fail(errors.New("the WAL is no longer sent"))
-	return s.err()
+	return s.Err()
 }
 
-func (s *Sender) err() error {
+// Err returns nil until the sender has failed for good.
+func (s *Sender) Err() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.failure

@@ -113,6 +113,26 @@ func (s *Sender) Archived() pg.LSN {
 	return s.archived
 }
 
+// Confirmed returns the end of the WAL that a majority has. No flush has ended beyond it.
+func (s *Sender) Confirmed() pg.LSN {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.confirmed
+}
+
+// Members returns the addresses of the quorum. One that is not known is empty.
+func (s *Sender) Members() []string {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	addresses := make([]string, len(s.quorum.Members))
+	for _, h := range s.hosts {
+		if i := slices.Index(s.quorum.Members, h.ID); i >= 0 {
+			addresses[i] = h.Address
+		}
+	}
+	return addresses
+}
+
 // IsDelivered reports whether any node has all WAL that was offered.
 func (s *Sender) IsDelivered() bool {
 	s.mu.Lock()

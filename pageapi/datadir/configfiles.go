@@ -267,7 +267,7 @@ func (r *confReader) pathExists(p string) bool { return r.exists != nil && r.exi
 
 // missingTLSFiles lists the files without which the server would not start, if TLS is on.
 func (r *confReader) missingTLSFiles() (missing []string) {
-	if isOff(r.settings["ssl"]) {
+	if IsOff(r.settings["ssl"]) {
 		return nil
 	}
 	for name, standard := range map[string]string{"ssl_cert_file": "server.crt", "ssl_key_file": "server.key", "ssl_ca_file": "", "ssl_crl_file": "",

@@ -35,7 +35,11 @@ func (b *builder) requested(r *confReader) (out []override) {
 func (b *builder) overrides(ctx context.Context, r *confReader) []override {
 	k := b.parameters()
 	serving := b.o.InPlace || b.o.Standby != nil
-	out := slices.Concat(b.pins(r, &k), r.fit(&k, serving), r.tls(), b.locales(r))
+	out := slices.Concat(b.pins(r, &k), r.fit(&k, serving))
+	if !b.o.Disposable { // nobody would notice that TLS is off
+		out = append(out, r.tls()...)
+	}
+	out = append(out, b.locales(r)...)
 	switch {
 	case b.o.Standby != nil:
 		out = append(out, r.standbyIsolation()...)
@@ -124,7 +128,7 @@ func (b *builder) pins(r *confReader, k *pg.ControlFile) (out []override) {
 		out = append(out, override{"wal_level", levels[k.WALLevel], ranWith})
 	}
 	onOff := func(name string, on bool) {
-		if on == isOff(r.settings[name]) {
+		if on == IsOff(r.settings[name]) {
 			out = append(out, override{name, map[bool]string{true: "on", false: "off"}[on], ranWith})
 		}
 	}
@@ -164,7 +168,7 @@ func (b *builder) isolation(ctx context.Context, r *confReader, k *pg.ControlFil
 		{"listen_addresses", "localhost", "the source's clients must not connect to the copy"},
 		{"max_logical_replication_workers", "0", "subscriptions would consume changes from the source's publishers"},
 	}
-	if !isOff(r.settings["bonjour"]) {
+	if !IsOff(r.settings["bonjour"]) {
 		out = append(out, override{"bonjour", "off", "the source's clients must not connect to the copy"})
 	}
 	if libraries := withWorkers(r.settings["shared_preload_libraries"]); len(libraries) > 0 && k.MaxWorkerProcesses > 0 {
@@ -217,7 +221,7 @@ const fullPageWrites = "full_page_writes"
 // crashSafety returns what a server needs to recover from a crash, and notes what else it inherits that would
 // prevent that. The source may have had the settings from its command line.
 func (b *builder) crashSafety(r *confReader) []override {
-	isTurnedOff := func(name string) bool { return r.settings[name] != "" && isOff(r.settings[name]) }
+	isTurnedOff := func(name string) bool { return r.settings[name] != "" && IsOff(r.settings[name]) }
 	if isTurnedOff("fsync") && (b.o.Mounted || b.o.InPlace) {
 		r.notes = append(r.notes, "fsync is 'off', as on the source, so a crash of the machine or of a mount can corrupt the server; "+
 			"to change that: ALTER SYSTEM SET fsync = on; SELECT pg_reload_conf();")
@@ -247,7 +251,7 @@ func (r *confReader) tls() []override {
 		return []override{{"ssl", "off", why}}
 	}
 	for _, name := range slices.Sorted(maps.Keys(r.settings)) {
-		if _, inside := r.belowData(r.settings[name]); inside && strings.HasPrefix(name, "ssl_") && !isOff(r.settings["ssl"]) {
+		if _, inside := r.belowData(r.settings[name]); inside && strings.HasPrefix(name, "ssl_") && !IsOff(r.settings["ssl"]) {
 			r.require(fmt.Sprintf("%s is '%s', in the source's data directory: the copy does not start without that file", name, r.settings[name]))
 		}
 	}
@@ -322,15 +326,15 @@ func (r *confReader) fit(k *pg.ControlFile, inPlace bool) (out []override) {
 		needing = append(needing, "summarize_wal", "sync_replication_slots")
 	}
 	for _, name := range needing {
-		if !isOff(r.settings[name]) {
+		if !IsOff(r.settings[name]) {
 			out = append(out, override{name, "off", "it cannot be enabled with wal_level = minimal"})
 		}
 	}
 	return out
 }
 
-// isOff tells whether a boolean setting is off, or not set (parse_bool).
-func isOff(v string) bool {
+// IsOff tells whether a boolean setting is off, or not set (parse_bool).
+func IsOff(v string) bool {
 	v = strings.ToLower(v)
 	return v == "" || v == "0" || strings.HasPrefix("off", v) && len(v) > 1 || strings.HasPrefix("no", v) || strings.HasPrefix("false", v)
 }

@@ -68,6 +68,9 @@ func (b *builder) control(context.Context) error {
 		c.Copy.WALLevel = c.WALLevel
 	}
 	c.UnloggedLSN = firstUnloggedLSN
+	if b.o.Inheritance != nil {
+		c.UnloggedLSN = max(c.UnloggedLSN, b.o.Inheritance.UnloggedLSN)
+	}
 	c.MinRecoveryPoint, c.MinRecoveryTimeline = 0, 0
 	c.BackupStart, c.BackupEnd, c.BackupEndRequired = 0, 0, false
 	if c.Copy.NextXID.XID() < pg.FirstNormalXID {

@@ -24,6 +24,8 @@ type Inheritance struct {
 	Files []InheritedFile
 	// LogicalSlots says that they include a logical replication slot.
 	LogicalSlots bool
+	// UnloggedLSN is that of the server's pg_control, if the successor gets its unlogged relations.
+	UnloggedLSN pg.LSN
 }
 
 // InheritedFile is a file other than a relation's. Its content must stay readable until the tree is written.
@@ -51,6 +53,9 @@ func (b *builder) inherited(context.Context) error {
 	for _, f := range b.o.Inheritance.Files {
 		if _, err := pg.Classify(f.Path); err != nil {
 			return fmt.Errorf("inherited file: %w", err)
+		}
+		if b.seen[f.Path] && path.Ext(f.Path) == ".ready" {
+			continue
 		}
 		if err := b.file(f.Path, fileMode, f.Content.Size(), section{f.Content}); err != nil {
 			return err

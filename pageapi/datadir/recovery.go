@@ -16,7 +16,7 @@ func controlsRecovery(name string) bool {
 // ofStandby reports whether settings were written for a standby. A primary that is restored in place keeps any others,
 // such as a restore_command for pg_rewind.
 func ofStandby(settings map[string]string) bool {
-	return settings["primary_conninfo"] != "" || !isOff(settings["recovery_min_apply_delay"])
+	return settings["primary_conninfo"] != "" || !IsOff(settings["recovery_min_apply_delay"])
 }
 
 // recoverySettings returns the overrides that control the copy's recovery. source holds the source's settings.

@@ -15,7 +15,7 @@ import (
 // describe fills in the attributes of a node.
 func (t *tree) describe(n *node, st *syscall.Stat_t, out *fuse.Attr) {
 	out.FromStat(st)
-	out.Ino = inodeNumber(t.fs.tag, n.id)
+	out.Ino = t.inodeOf(n)
 	if n.file == nil && t.showsAsLink(t.path(n.id)) {
 		out.Mode, out.Size, out.Nlink = syscall.S_IFLNK|0o777, uint64(len(t.walLink())), 1
 	}
@@ -72,6 +72,9 @@ func (t *tree) SetAttr(_ <-chan struct{}, in *fuse.SetAttrIn, out *fuse.AttrOut)
 		return t.getAttr(n, out)
 	}
 	if size, ok := in.GetSize(); ok {
+		if err := t.admitKept(n.file.Path(), int64(size)); err != nil {
+			return status(err)
+		}
 		ctx, leave := t.fs.callers.enter(in.Pid)
 		defer leave()
 		if err := n.file.TruncateContext(ctx, int64(size)); err != nil {
@@ -81,7 +84,17 @@ func (t *tree) SetAttr(_ <-chan struct{}, in *fuse.SetAttrIn, out *fuse.AttrOut)
 	if err := setAttributes(t.attributesOf(n), in); err != nil {
 		return status(err)
 	}
-	return t.getAttr(n, out)
+	result := t.getAttr(n, out)
+	switch {
+	case in.Valid&(fuse.FATTR_SIZE|fuse.FATTR_MODE) == 0:
+	case n.file == nil:
+		return t.keep(result, in.Pid, t.path(n.id))
+	case in.Valid&fuse.FATTR_SIZE != 0 && n.opens.exist(): // as by O_TRUNC, and the new content follows
+		n.written.Store(true)
+	default:
+		return t.keep(result, in.Pid, n.file.Path())
+	}
+	return result
 }
 
 func setAttributes(of attributes, in *fuse.SetAttrIn) error {

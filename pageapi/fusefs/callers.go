@@ -3,6 +3,7 @@
 package fusefs
 
 import (
+	"bytes"
 	"context"
 	"fmt"
 	"maps"
@@ -10,6 +11,7 @@ import (
 	"regexp"
 	"slices"
 	"strconv"
+	"strings"
 	"sync"
 	"time"
 
@@ -20,6 +22,9 @@ import (
 
 // killedPoll is how often the callers of unanswered requests are checked.
 const killedPoll = 500 * time.Millisecond
+
+// exitPatience is how long a process that is ending waits for the files that it had left open.
+const exitPatience = 5 * time.Second
 
 // callers knows the threads whose requests may wait for the nodes. Linux lets none of them end before its request is
 // answered, so the request of a killed one must give up. Others that need the same page then request it themselves.
@@ -34,13 +39,14 @@ type callers struct {
 // caller is the thread of one request.
 type caller struct {
 	pid    uint32 // 0 in an unrelated PID namespace
+	began  time.Time
 	cancel context.CancelFunc
 }
 
 // enter returns the context of a request, which ends if its thread is killed. leave must be called when it is answered.
 func (s *callers) enter(pid uint32) (ctx context.Context, leave func()) {
 	ctx, cancel := context.WithCancel(context.Background())
-	c := &caller{pid: pid, cancel: cancel}
+	c := &caller{pid: pid, began: time.Now(), cancel: cancel}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.waiting[c] = true
@@ -62,7 +68,7 @@ func (s *callers) list() []*caller {
 func (s *callers) releaseKilled(ctx context.Context) {
 	for retry.Sleep(ctx, killedPoll) == nil {
 		for _, c := range s.list() {
-			if isKilled(c.pid) {
+			if isKilled(c.pid) || (time.Since(c.began) > exitPatience && isExiting(c.pid)) {
 				c.cancel()
 			}
 		}
@@ -86,4 +92,16 @@ func isKilled(pid uint32) bool {
 		}
 	}
 	return false
+}
+
+// isExiting reports whether a thread is closing its files as it ends. It has no pending signal then.
+func isExiting(pid uint32) bool {
+	const flagsField, exiting = 6, 0x4                        // after the command's name, from 0; PF_EXITING
+	stat, _ := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid)) // it may be gone
+	fields := strings.Fields(string(stat[bytes.LastIndexByte(stat, ')')+1:]))
+	if len(fields) <= flagsField {
+		return false
+	}
+	flags, _ := strconv.ParseUint(fields[flagsField], 10, 64) // it is a number
+	return flags&exiting != 0
 }

@@ -28,6 +28,7 @@ type FS struct {
 	synced      atomic.Bool // the server has synced a file
 	callers     *callers
 	wal         WALDisk        // nil unless the overlay is disposable
+	keeper      Keeper         // likewise
 	served      sync.WaitGroup // the servers of all mount points, and the functions of Go
 
 	wanted  *period // ends when the data directory should be unmounted
@@ -71,14 +72,15 @@ func Mount(ctx context.Context, pages datadir.BlockReader, o Options) (*FS, erro
 		return nil, errors.Join(err, d.Close())
 	}
 	var walDisk WALDisk
+	var keeper Keeper
 	if d.Disposable() {
-		walDisk, err = o.OpenWAL(d)
+		walDisk, keeper, err = o.OpenDisposable(d)
 		if err != nil {
 			return nil, errors.Join(err, d.Close())
 		}
 	}
 	f := &FS{
-		dir: d, o: o, wal: walDisk, tag: tagOf(o.Label),
+		dir: d, o: o, wal: walDisk, keeper: keeper, tag: tagOf(o.Label),
 		trees: trees, wanted: newPeriod(ctx), mounted: newPeriod(context.WithoutCancel(ctx)),
 		callers: &callers{waiting: map[*caller]bool{}},
 	}

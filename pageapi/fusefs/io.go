@@ -33,6 +33,12 @@ type opens struct {
 	bypassed bool  // it has been passed through, so the pages that the kernel has cached may be stale
 }
 
+func (o *opens) exist() bool {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	return o.count > 0
+}
+
 func (o *opens) arePassedThrough() bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -42,7 +48,15 @@ func (o *opens) arePassedThrough() bool {
 // Open implements fuse.RawFileSystem.
 func (t *tree) Open(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenOut) fuse.Status {
 	n := t.node(in.NodeId)
-	writable := in.Flags&unix.O_ACCMODE != unix.O_RDONLY
+	writable := isWritable(in.Flags)
+	if n.earlier != nil {
+		if result := t.fillEarlier(n, in); !result.Ok() {
+			return result
+		}
+	}
+	if !writable && t.keeps(n.file.Path()) {
+		t.keeper.Reading(n.file.Path(), in.Pid)
+	}
 	if segment := t.segmentOf(n.file.Path()); segment != "" {
 		if result := t.openSegment(in.Pid, in.Flags, segment); !result.Ok() {
 			return result
@@ -74,7 +88,7 @@ func (t *tree) open(n *node, writable bool, out *fuse.OpenOut) {
 		if writable {
 			n.file.WillWrite()
 		}
-	case t.isBuffered() && isTemporary(n.file.Path()):
+	case t.isBuffered() && (isTemporary(n.file.Path()) || t.keeps(n.file.Path())):
 		out.OpenFlags = fuse.FOPEN_DIRECT_IO
 	case !o.bypassed:
 		out.OpenFlags = fuse.FOPEN_KEEP_CACHE
@@ -103,7 +117,11 @@ func (t *tree) registerBacking(f *overlay.File) (id int32) {
 // Release implements fuse.RawFileSystem.
 func (t *tree) Release(_ <-chan struct{}, in *fuse.ReleaseIn) {
 	defer t.handles.Add(-1)
-	o := &t.node(in.NodeId).opens
+	n := t.node(in.NodeId)
+	if in.Flags&unix.O_APPEND != 0 && t.keeps(n.file.Path()) {
+		go t.refreshTimes(n.file.Path())
+	}
+	o := &n.opens
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	o.count--
@@ -112,9 +130,6 @@ func (t *tree) Release(_ <-chan struct{}, in *fuse.ReleaseIn) {
 		o.backing = 0
 	}
 }
-
-// Flush implements fuse.RawFileSystem. There is nothing to flush, and after this answer the kernel no longer asks.
-func (t *tree) Flush(<-chan struct{}, *fuse.FlushIn) fuse.Status { return fuse.ENOSYS }
 
 // Read implements fuse.RawFileSystem.
 func (t *tree) Read(_ <-chan struct{}, in *fuse.ReadIn, buf []byte) (fuse.ReadResult, fuse.Status) {
@@ -167,6 +182,11 @@ func (t *tree) write(cancel <-chan struct{}, in *fuse.WriteIn, data []byte) erro
 	if err := t.checkReserve(n.file, int64(in.Offset), int64(len(data))); err != nil {
 		return err
 	}
+	if in.WriteFlags&fuse.WRITE_CACHE == 0 { // a failure would end the mount
+		if err := t.admitKept(n.file.Path(), int64(in.Offset)+int64(len(data))); err != nil {
+			return err
+		}
+	}
 	if err := t.admitParts(cancel, n, data); err != nil {
 		return err
 	}
@@ -176,6 +196,7 @@ func (t *tree) write(cancel <-chan struct{}, in *fuse.WriteIn, data []byte) erro
 		return err
 	}
 	t.wrote(n, len(data))
+	n.written.Store(true)
 	return nil
 }
 
@@ -229,6 +250,9 @@ func (t *tree) Fsync(_ <-chan struct{}, in *fuse.FsyncIn) fuse.Status {
 	if t.tablespace == walTablespace {
 		return t.syncWAL(in)
 	}
+	if t.keeper != nil {
+		return t.keepWritten(t.node(in.NodeId), in.Pid)
+	}
 	if t.dir.Disposable() { // the kernel has sent any buffers, and after this answer it no longer asks
 		return fuse.ENOSYS
 	}
@@ -252,9 +276,13 @@ func (t *tree) Fallocate(cancel <-chan struct{}, in *fuse.FallocateIn) fuse.Stat
 	if err := t.checkReserve(f, int64(in.Offset), int64(in.Length)); err != nil {
 		return status(err)
 	}
+	if err := t.admitKept(f.Path(), int64(in.Offset+in.Length)); err != nil {
+		return status(err)
+	}
 	if err := t.admit(cancel, f, int(in.Length)); err != nil {
 		return status(err)
 	}
+	t.node(in.NodeId).written.Store(true)
 	ctx, leave := t.fs.callers.enter(in.Pid)
 	defer leave()
 	return status(f.AllocateContext(ctx, int64(in.Offset), int64(in.Length), in.Mode != 0))

@@ -46,6 +46,7 @@ func (t *tree) Create(_ <-chan struct{}, in *fuse.CreateIn, name string, out *fu
 	if result := t.createFile(c, in.Mode, &out.EntryOut); !result.Ok() {
 		return result
 	}
+	t.node(out.NodeId).written.Store(true)
 	t.noteLockFile(c.path, in.Pid)
 	t.sweep.created(c.path, in.Pid)
 	t.open(t.node(out.NodeId), true, &out.OpenOut)
@@ -53,6 +54,9 @@ func (t *tree) Create(_ <-chan struct{}, in *fuse.CreateIn, name string, out *fu
 }
 
 func (t *tree) createFile(c creation, mode uint32, out *fuse.EntryOut) fuse.Status {
+	if err := t.admitKept(c.path, 0); err != nil {
+		return status(err)
+	}
 	f, err := t.dir.Create(c.path, mode, c.uid, c.gid)
 	if err != nil {
 		return status(err)
@@ -65,7 +69,7 @@ func (t *tree) createFile(c creation, mode uint32, out *fuse.EntryOut) fuse.Stat
 func (t *tree) Mknod(_ <-chan struct{}, in *fuse.MknodIn, name string, out *fuse.EntryOut) fuse.Status {
 	c := t.creationOf(&in.InHeader, name)
 	if in.Mode&syscall.S_IFMT == syscall.S_IFREG {
-		return t.createFile(c, in.Mode, out)
+		return t.keep(t.createFile(c, in.Mode, out), in.Pid, c.path)
 	}
 	return t.made(t.dir.Mknod(c.path, in.Mode, c.uid, c.gid), c.path, out)
 }
@@ -73,7 +77,11 @@ func (t *tree) Mknod(_ <-chan struct{}, in *fuse.MknodIn, name string, out *fuse
 // Mkdir implements fuse.RawFileSystem.
 func (t *tree) Mkdir(_ <-chan struct{}, in *fuse.MkdirIn, name string, out *fuse.EntryOut) fuse.Status {
 	c := t.creationOf(&in.InHeader, name)
-	return t.made(t.dir.Mkdir(c.path, in.Mode|c.inherited, c.uid, c.gid), c.path, out)
+	if err := t.admitKept(c.path, 0); err != nil {
+		return status(err)
+	}
+	result := t.made(t.dir.Mkdir(c.path, in.Mode|c.inherited, c.uid, c.gid), c.path, out)
+	return t.keep(result, in.Pid, c.path)
 }
 
 // Symlink implements fuse.RawFileSystem.
@@ -85,7 +93,11 @@ func (t *tree) Symlink(_ <-chan struct{}, h *fuse.InHeader, target, name string,
 			return status(err)
 		}
 	}
-	return t.made(t.dir.Symlink(target, c.path, c.uid, c.gid), c.path, out)
+	if err := t.admitKept(c.path, int64(len(target))); err != nil {
+		return status(err)
+	}
+	result := t.made(t.dir.Symlink(target, c.path, c.uid, c.gid), c.path, out)
+	return t.keep(result, h.Pid, c.path)
 }
 
 // Link implements fuse.RawFileSystem, for regular files.
@@ -95,6 +107,9 @@ func (t *tree) Link(_ <-chan struct{}, in *fuse.LinkIn, name string, out *fuse.E
 		return fuse.EPERM
 	}
 	p := t.child(in.NodeId, name)
+	if t.keeps(p) || t.keeps(f.Path()) { // a write by one name would change the file of the other
+		return fuse.EPERM
+	}
 	return t.made(t.dir.Link(f, p), p, out)
 }
 
@@ -113,22 +128,22 @@ func (t *tree) Unlink(_ <-chan struct{}, h *fuse.InHeader, name string) fuse.Sta
 	if segment := t.segmentOf(p); segment != "" {
 		return status(t.fs.wal.Remove(segment))
 	}
-	return t.remove(p, t.dir.Remove)
+	return t.remove(h.Pid, p, t.dir.Remove)
 }
 
 // Rmdir implements fuse.RawFileSystem.
 func (t *tree) Rmdir(_ <-chan struct{}, h *fuse.InHeader, name string) fuse.Status {
-	return t.remove(t.child(h.NodeId, name), t.dir.Rmdir)
+	return t.remove(h.Pid, t.child(h.NodeId, name), t.dir.Rmdir)
 }
 
-func (t *tree) remove(p string, remove func(string) error) fuse.Status {
+func (t *tree) remove(pid uint32, p string, remove func(string) error) fuse.Status {
 	if err := remove(p); err != nil {
 		return status(err)
 	}
 	t.mu.Lock()
-	defer t.mu.Unlock()
 	delete(t.others, p) // the node lives until the kernel forgets it
-	return fuse.OK
+	t.mu.Unlock()
+	return t.keepRemoval(pid, p)
 }
 
 // Rename implements fuse.RawFileSystem.
@@ -137,9 +152,18 @@ func (t *tree) Rename(_ <-chan struct{}, in *fuse.RenameIn, oldName, newName str
 	if in.Flags&^unix.RENAME_NOREPLACE != 0 {
 		return fuse.EINVAL
 	}
+	if err := t.admitRename(from, to); err != nil {
+		return status(err)
+	}
 	if err := t.dir.Rename(from, to, in.Flags&unix.RENAME_NOREPLACE == 0); err != nil {
 		return status(err)
 	}
+	t.moveNodes(from, to)
+	return t.keep(fuse.OK, in.Pid, to, from)
+}
+
+// moveNodes follows a rename.
+func (t *tree) moveNodes(from, to string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	delete(t.others, to)
@@ -154,7 +178,6 @@ func (t *tree) Rename(_ <-chan struct{}, in *fuse.RenameIn, oldName, newName str
 		n.path = to + strings.TrimPrefix(n.path, from)
 		t.others[n.path] = n
 	}
-	return fuse.OK
 }
 
 // OpenDir implements fuse.RawFileSystem.

@@ -27,8 +27,8 @@ type Options struct {
 	Remote    overlay.Remote
 	Limiter   Limiter
 	DropHints bool // as in overlay.Options
-	// OpenWAL is required for a disposable overlay. It is called once that is open, before anything is mounted.
-	OpenWAL func(*overlay.Dir) (WALDisk, error)
+	// OpenDisposable is required for a disposable overlay. It is called once that is open, before anything is mounted.
+	OpenDisposable func(*overlay.Dir) (WALDisk, Keeper, error)
 
 	// The remaining fields exist for compatibility with earlier releases.
 	Throttle   Throttle      // takes the place of Limiter
@@ -54,6 +54,26 @@ type WALDisk interface {
 	Flush(ctx context.Context, segment string, check func() error) error
 	// Remove takes the place of removing a segment.
 	Remove(segment string) error
+	// EarlierSize returns the size of a segment that precedes the directory, and 0 for any other.
+	EarlierSize(segment string) int64
+	// ReadEarlier returns such a segment. It fails with fs.ErrNotExist if that has expired.
+	ReadEarlier(ctx context.Context, segment string) ([]byte, error)
+}
+
+// Keeper makes those files of a disposable overlay durable that the WAL does not rebuild. Paths are those of the overlay.
+type Keeper interface {
+	// Keeps reports whether a path is such a file or directory.
+	Keeps(path string) bool
+	// Admit refuses to create a kept path, or to extend it to a size.
+	Admit(path string, size int64) error
+	// AdmitRename refuses to rename a path that is not kept to one that is.
+	AdmitRename(from, to string) error
+	// Keep returns once the present state of some paths is durable, as far as they are kept.
+	Keep(ctx context.Context, paths ...string) error
+	// KeepRemoval is Keep for a path that was removed. It may return earlier.
+	KeepRemoval(ctx context.Context, path string) error
+	// Reading is called when a process opens a kept file for reading.
+	Reading(path string, pid uint32)
 }
 
 // Reserver is a Limiter that keeps temporary files from filling the disk.

@@ -44,7 +44,7 @@ func (s *sweep) by(pid uint32) bool {
 	return false
 }
 
-// noteLockFile is called when a process opens a file for writing. A buffered mount sees no fsync, but no tool copies files into it.
+// noteLockFile is called when a process opens a file for writing. No tool copies files into a buffered mount.
 func (t *tree) noteLockFile(path string, pid uint32) {
 	if t.isBuffered() && path == pidFile {
 		t.sweep.lockSynced(pid)

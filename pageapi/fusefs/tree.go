@@ -31,6 +31,7 @@ type tree struct {
 	server     *fuse.Server
 	point      string
 	tablespace pg.Oid // that is mounted here; the default one for the data directory
+	keeper     Keeper // nil unless the tree can have kept files
 	sweep      sweep
 	handles    atomic.Int64 // open files and directories
 
@@ -50,6 +51,8 @@ type node struct {
 	file    *overlay.File // of a regular file
 	path    string        // of anything else
 	opens   opens
+	written atomic.Bool     // the file has changed since the Keeper has last stored it
+	earlier *earlierSegment // nil for any other file
 
 	admitting sync.Mutex
 	writeback writeback
@@ -57,7 +60,12 @@ type node struct {
 
 func newTree(f *FS, rootPath string, tablespace pg.Oid) *tree {
 	root := &node{id: fuse.FUSE_ROOT_ID, path: rootPath, lookups: 1}
+	var keeper Keeper
+	if tablespace == pg.DefaultTablespace || tablespace == walTablespace {
+		keeper = f.keeper
+	}
 	return &tree{
+		keeper:        keeper,
 		RawFileSystem: fuse.NewDefaultRawFileSystem(), fs: f, dir: f.dir, tablespace: tablespace, last: fuse.FUSE_ROOT_ID,
 		nodes: map[uint64]*node{root.id: root}, files: map[*overlay.File]*node{}, others: map[string]*node{},
 		lists: map[uint64][]overlay.Name{},
@@ -104,7 +112,14 @@ func (t *tree) child(dir uint64, name string) string { return path.Join(t.path(d
 
 // Lookup implements fuse.RawFileSystem.
 func (t *tree) Lookup(_ <-chan struct{}, h *fuse.InHeader, name string, out *fuse.EntryOut) fuse.Status {
-	return t.enter(t.child(h.NodeId, name), out)
+	p := t.child(h.NodeId, name)
+	result := t.enter(p, out)
+	if isMissing := result.Ok() && out.NodeId == 0; isMissing && t.segmentOf(p) != "" {
+		if size := t.fs.wal.EarlierSize(name); size > 0 {
+			return t.enterEarlier(name, size, out)
+		}
+	}
+	return result
 }
 
 // enter gives the kernel the node of a path, or tells it to remember that there is none.

@@ -24,6 +24,9 @@ type countedWAL struct {
 
 func (*countedWAL) Open(context.Context) error { return nil }
 func (*countedWAL) Remove(string) error        { return nil }
+func (*countedWAL) EarlierSize(string) int64   { return 0 }
+
+func (*countedWAL) ReadEarlier(context.Context, string) ([]byte, error) { return nil, os.ErrNotExist }
 
 func (w *countedWAL) Flush(_ context.Context, _ string, check func() error) error {
 	w.flushes.Add(1)
@@ -37,7 +40,7 @@ func (w *countedWAL) Flush(_ context.Context, _ string, check func() error) erro
 func mountWAL(t *testing.T, disk WALDisk) string {
 	f := newFixture(t)
 	f.Log = slog.New(slog.DiscardHandler)
-	f.OpenWAL = func(*overlay.Dir) (WALDisk, error) { return disk, nil }
+	f.OpenDisposable = func(*overlay.Dir) (WALDisk, Keeper, error) { return disk, nil, nil }
 	f.write(t)
 	const origin = `{"format": 1, "lsn": "0/1000000", "major": 15, "registration": {"disposable": true}}`
 	must(t, os.WriteFile(f.local(".everpage/origin.json"), []byte(origin), 0o600))

@@ -47,7 +47,6 @@ const (
 	NeedGrants            = "grants for the configuration"
 	NeedSubscribers       = "synchronous_commit of subscriptions"
 	NeedImagesForStandbys = "full_page_writes for the standbys"
-	NeedKeyOutside        = "ssl_key_file outside of the data directory"
 	NeedPageImages        = "full_page_writes on the primary" // of a standby
 )
 
@@ -141,7 +140,7 @@ func PreflightWithSlots(ctx context.Context, o PlanOptions, otherSlots []string)
 	if !standby { // cascading replication is asynchronous
 		p.durability()
 	}
-	for _, check := range []func(context.Context, *Conn) error{p.subscriptions, p.localKey, p.standbysWithoutImages} {
+	for _, check := range []func(context.Context, *Conn) error{p.subscriptions, p.standbysWithoutImages} {
 		if err := check(ctx, sql); err != nil {
 			return Plan{}, err
 		}
@@ -165,9 +164,6 @@ func ManagedNeeds(ctx context.Context, sql *Conn) ([]Need, error) {
 		return nil, err
 	}
 	p.pageImages()
-	if err := p.localKey(ctx, sql); err != nil {
-		return nil, err
-	}
 	if err := p.standbysWithoutImages(ctx, sql); err != nil {
 		return nil, err
 	}
@@ -308,21 +304,6 @@ func (p *Plan) durability() {
 	p.add(n)
 }
 
-// localKey: whether a server of "everpage primary" has its private key in its directory, which a take-over replaces.
-func (p *Plan) localKey(ctx context.Context, sql *Conn) error {
-	if sql == nil {
-		return nil
-	}
-	rows, err := sql.rows(ctx, `SELECT setting FROM pg_settings WHERE name = 'ssl_key_file' AND setting !~ '^/'
-		AND current_setting('ssl') = 'on' AND current_setting('`+LocalOptions+`', true) = 'on'`)
-	if err != nil {
-		return fmt.Errorf("%s: ssl_key_file: %w", sql.where, serverError(err))
-	}
-	for _, row := range rows {
-		p.add(Need{What: NeedKeyOutside, State: Advised, Have: pg.Text(string(row[0])), Why: "a take-over does not copy it"})
-	}
-	return nil
-}
 
 // standbysWithoutImages: whether a physical standby streams WAL with which it cannot repair a torn page. Nodes and the tools
 // that only copy WAL replay none.

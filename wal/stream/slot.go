@@ -262,3 +262,15 @@ func Slots(ctx context.Context, c *Conn, names ...string) ([]SlotStatus, error) 
 	}
 	return out, nil
 }
+
+// PersistentSlots returns the names of all slots but temporary ones.
+func (c *Conn) PersistentSlots(ctx context.Context) (names []string, _ error) {
+	rows, err := c.rows(ctx, "SELECT slot_name FROM pg_replication_slots WHERE NOT temporary ORDER BY 1")
+	if err != nil {
+		return nil, fmt.Errorf("%s: replication slots: %w", c.where, serverError(err))
+	}
+	for _, row := range rows {
+		names = append(names, string(row[0]))
+	}
+	return names, nil
+}

@@ -4,6 +4,8 @@
 //	held               exists once a directory that the nodes have followed was deleted
 //	data               a link to the last data directory
 //	data-ID            a mounted data directory, with data-ID.everpage, data-ID.wal, data-ID.tablespaces and the mountserver.SideFiles
+//	logs               those of replaced servers, by the ID of their directory
+//	trial, probe       copies of the configuration, while they are checked
 //	mounts             the home of the supervisor, which runs in this process
 //	seed               a new database, until the nodes have its base backup
 //	client.pem         the certificate that a token was redeemed for
@@ -23,6 +25,7 @@ import (
 	"strings"
 	"sync"
 	"syscall"
+	"time"
 
 	"everpage/cluster/link"
 	"everpage/cmd/clone"
@@ -39,7 +42,7 @@ import (
 const (
 	markerFile   = "everpage-primary"
 	heldFile     = "held"
-	currentLink  = "data"
+	currentLink  = mountserver.CurrentLink
 	dataPrefix   = "data-"
 	homeDir      = "mounts"
 	seedDir      = "seed"
@@ -215,8 +218,19 @@ func (m *Machine) Deliver(ctx context.Context, id string) (pg.LSN, error) {
 	if shutdown == 0 {
 		return 0, nil
 	}
-	return shutdown, m.unmountAll(ctx)
+	packed := make(chan error, 1)
+	go func() { packed <- m.packUnlogged(m.dataDir(id)) }()
+	var err error
+	select {
+	case err = <-packed:
+	case <-time.After(packTimeout): // it fails with the mount
+		err = errors.New("the nodes have not taken the unlogged relations")
+	}
+	return shutdown, errors.Join(err, m.unmountAll(ctx))
 }
+
+// packTimeout bounds how long the unlogged relations delay a successor.
+const packTimeout = 30 * time.Second
 
 // Retire implements primary.Machine.
 func (m *Machine) Retire(ctx context.Context, id string) error {
@@ -302,6 +316,9 @@ func (m *Machine) Remove(ctx context.Context, id string) error {
 	}
 	if err := m.markHeld(dir); err != nil {
 		return err
+	}
+	if err := m.saveLogs(id); err != nil {
+		m.Log.Warn("could not keep the logs of a replaced server", "error", err)
 	}
 	m.Log.Info("deleting a replaced directory", "directory", id)
 	return m.deleteFiles(dir)

@@ -136,6 +136,6 @@ func (m *Machine) arguments(dir string) []string {
 func environment() []string {
 	return slices.DeleteFunc(os.Environ(), func(entry string) bool {
 		name, _, _ := strings.Cut(entry, "=")
-		return strings.HasPrefix(name, "EVERPAGE_") || name == "PGDATA" || name == "NOTIFY_SOCKET"
+		return strings.HasPrefix(name, "EVERPAGE_") || name == "PGDATA" || name == "PGPORT" || name == "NOTIFY_SOCKET"
 	})
 }

@@ -23,7 +23,6 @@ import (
 	"everpage/cmd/target"
 	"everpage/pageapi"
 	"everpage/pageapi/datadir"
-	"everpage/pageapi/overlay"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal/disk"
 	"everpage/wal/pg"
@@ -232,7 +231,7 @@ func (s *seed) Start(ctx context.Context) (err error) {
 		return err
 	}
 	s.server = server
-	for !s.isReady() {
+	for statusOf(s.dir()) != "ready" {
 		if server.hasExited() {
 			return fmt.Errorf("the new server has exited: %s", bytes.TrimSpace(s.log.Bytes()))
 		}
@@ -241,13 +240,6 @@ func (s *seed) Start(ctx context.Context) (err error) {
 		}
 	}
 	return nil
-}
-
-func (s *seed) isReady() bool {
-	const statusLine = 7                       // LOCK_FILE_LINE_PM_STATUS
-	content, _ := overlay.ReadPIDFile(s.dir()) // it may not exist yet
-	lines := strings.Split(string(content), "\n")
-	return len(lines) > statusLine && strings.TrimSpace(lines[statusLine]) == "ready"
 }
 
 // Upload implements primary.Seed.

@@ -12,7 +12,6 @@ import (
 
 	"everpage/cmd/clone"
 	"everpage/cmd/mountserver"
-	"everpage/cmd/primary"
 	"everpage/pageapi"
 	"everpage/pageapi/overlay"
 	"everpage/wal/pg"
@@ -29,61 +28,6 @@ type server struct {
 
 // Exited implements primary.Server.
 func (s *server) Exited() <-chan struct{} { return s.cleared }
-
-// Start implements primary.Machine.
-func (m *Machine) Start(ctx context.Context, id string) (primary.Server, error) {
-	dir := m.dataDir(id)
-	control, err := overlay.ReadControl(clone.OverlayOf(dir))
-	if err != nil {
-		return nil, err
-	}
-	bin, err := clone.FindServer(ctx, control.Major, m.Bin)
-	if err != nil {
-		return nil, err
-	}
-	if err := m.mount(ctx, dir); err != nil {
-		return nil, errors.Join(err, m.dispose(ctx, dir))
-	}
-	if err := m.owner().Do(func() error { return m.admitClients(dir) }); err != nil {
-		return nil, err
-	}
-	arguments, err := m.keepWALLevel(bin, dir, control, m.arguments(dir))
-	if err != nil {
-		return nil, err
-	}
-	if err := m.link(dir); err != nil {
-		return nil, err
-	}
-	cmd := m.command(bin, "postgres", arguments...)
-	cmd.Stdout, cmd.Stderr = m.Output, m.Output
-	p, err := start(cmd)
-	if err != nil {
-		return nil, err
-	}
-	s := &server{process: p, cleared: make(chan struct{})}
-	go m.clearAfter(s, dir)
-	go m.forwardMountLog(dir, s.cleared)
-	return s, nil
-}
-
-// keepWALLevel returns the arguments of a server that does not run with wal_level = minimal, with which it would sync new relations
-// instead of logging them. It then keeps the level in its pg_control. Forcing one level would override a user's logical.
-func (m *Machine) keepWALLevel(bin, dir string, control pg.ControlFile, arguments []string) ([]string, error) {
-	const logical = 2 // WAL_LEVEL_LOGICAL
-	var configured strings.Builder
-	show := m.command(bin, "postgres", append([]string{"-C", "wal_level"}, arguments...)...)
-	show.Stdout = &configured
-	level := ""
-	if run(show, "") == nil && strings.TrimSpace(configured.String()) == "minimal" { // the server logs an invalid configuration itself
-		level = "replica"
-		if control.WALLevel == logical {
-			level = "logical"
-		}
-		m.Log.Warn("wal_level = minimal would keep changes from the nodes; the server keeps its previous level", "wal_level", level)
-		arguments = append(arguments, "-c", "wal_level="+level)
-	}
-	return arguments, mountserver.WriteOverriddenWALLevel(dir, level)
-}
 
 // DeliverWAL implements primary.Machine.
 func (m *Machine) DeliverWAL(ctx context.Context, pages *pageapi.Client, id string) error {

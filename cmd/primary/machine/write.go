@@ -2,15 +2,12 @@ package machine
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"os"
-	"slices"
-	"strings"
 	"time"
 
 	"everpage/cmd/clone"
-	"everpage/cmd/sortorder"
+	"everpage/cmd/internal/keptfiles"
 	"everpage/cmd/takeover"
 	"everpage/cmd/target"
 	"everpage/pageapi"
@@ -23,66 +20,18 @@ import (
 // This file plans and mounts the directory of a successor.
 
 const (
-	checkTimeout = time.Minute
 	// positionTimeout bounds the wait for nodes that make no progress toward the successor's position.
 	positionTimeout = 30 * time.Second
 	// forkLease is for how long the position is retained if nothing follows the successor, nor revokes its take-over.
 	forkLease = 24 * time.Hour
-	// trialDir stands for a data directory in a check.
-	trialDir = "trial"
 )
 
-// Check implements primary.Machine.
-func (m *Machine) Check(ctx context.Context, pages *pageapi.Client) error {
-	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
-	defer cancel()
-	if err := m.checkPort(); err != nil {
-		return err
-	}
-	src, err := pages.Snapshot(ctx, pageapi.Position{})
-	if err != nil {
-		return err
-	}
-	bin, err := clone.FindServer(ctx, src.Major(), m.Bin)
-	if err != nil {
-		return err
-	}
-	dir := m.path(trialDir)
-	defer m.deleteFiles(dir)
-	options, err := m.planOptions(dir, src.SegmentSize())
-	if err != nil {
-		return err
-	}
-	tree, err := pageapi.PlanTrial(ctx, src, options)
-	if err != nil {
-		return err
-	}
-	if err := m.describeMount(dir).Check(tree); err != nil {
-		return err
-	}
-	libraries, isOption := parseOptions(m.Options)["shared_preload_libraries"]
-	if !isOption {
-		libraries = tree.Settings["shared_preload_libraries"]
-	}
-	missing, err := clone.MissingLibraries(libraries, bin)
-	if err != nil {
-		return err
-	}
-	if len(missing) > 0 {
-		return fmt.Errorf("shared_preload_libraries lists %s, which the server in %s lacks", strings.Join(missing, ", "), bin)
-	}
-	if findings := clone.Sorter(src.Major()).Examine(ctx, src, src.LSN()); findings.Verdict() == sortorder.OrderDiffers {
-		return errors.New(findings.Summary() + "; use a machine with the primary's C library and ICU")
-	}
-	return nil
-}
-
-func (m *Machine) planOptions(dir string, segmentSize uint32) (datadir.Options, error) {
+func (m *Machine) planOptions(dir string, segmentSize uint32, kept *keptSet) (datadir.Options, error) {
 	if least := clone.LeastDisk(segmentSize); m.Disk < least {
 		return datadir.Options{}, fmt.Errorf("--disk %s is too small for WAL segments of %s: specify at least %dMB",
 			pg.PrettySize(m.Disk), pg.PrettySize(int64(segmentSize)), least>>20)
 	}
-	return datadir.Options{
+	options := datadir.Options{
 		InPlace: true, Mounted: true, Disposable: true, KeepDamage: true, WALKeepSize: clone.WALKeepSize(m.Disk),
 		TablespaceTarget: datadir.TablespacesBeside(dir, nil),
 		LocaleExists:     clone.Locales(),
@@ -93,7 +42,28 @@ func (m *Machine) planOptions(dir string, segmentSize uint32) (datadir.Options, 
 		Overrides: func(settings map[string]string) []datadir.Override {
 			return clone.FitWAL(m.Disk, segmentSize, settings)
 		},
-	}, nil
+	}
+	if kept.hasConfiguration() {
+		options.Configuration = noConfiguration
+	}
+	return options, nil
+}
+
+// adoptSettings gives a tree the settings with which its server will run, if those are kept ones.
+func (m *Machine) adoptSettings(tree *datadir.Tree, kept *keptSet, segmentSize uint32) {
+	if !kept.hasConfiguration() {
+		return
+	}
+	var files []datadir.ConfigFile
+	for _, f := range kept.files[keptfiles.Configuration] {
+		if f.Mode.IsRegular() {
+			files = append(files, datadir.ConfigFile{Path: f.Path, Content: f.Content})
+		}
+	}
+	tree.Settings = datadir.Settings(files)
+	for _, o := range clone.FitWAL(m.Disk, segmentSize, tree.Settings) {
+		tree.Settings[o.Name] = o.Value
+	}
 }
 
 func (m *Machine) describeMount(dir string) clone.Restore {
@@ -125,18 +95,30 @@ func (m *Machine) Write(ctx context.Context, t *takeover.TakeOver, mountID strin
 	if err != nil {
 		return err
 	}
-	options, err := m.planOptions(dir, src.SegmentSize())
+	kept, err := fetchKept(ctx, pages, keptfiles.Parts...)
 	if err != nil {
 		return err
 	}
-	legacy := t.Inherit(ctx, pages, src, takeover.Space{Dir: m.Dir, Reserved: m.Disk})
-	defer legacy.Close()
-	options.Inheritance = &legacy.Inheritance
+	options, err := m.planOptions(dir, src.SegmentSize(), kept)
+	if err != nil {
+		return err
+	}
+	var in *inheritance
+	if kept.Directory == "" { // the predecessor is an attached server
+		legacy := t.Inherit(ctx, pages, src, takeover.Space{Dir: m.Dir, Reserved: m.Disk})
+		defer legacy.Close()
+		in = m.inheritAttached(legacy)
+	} else if in, err = kept.inherit(ctx, t, src); err != nil {
+		return err
+	}
+	options.Inheritance = &in.Inheritance
 	options.Purpose = datadir.Purpose{Latest: !t.HasTarget, TakeOver: t.ID}
 	tree, err := pages.PlanDirectory(ctx, src, options, forkLease)
 	if err != nil {
 		return err
 	}
+	m.adoptSettings(tree, kept, src.SegmentSize())
+	kept.noteLosses(in, t, tree)
 	takeover.CarryFreeSpace(ctx, pages, src, tree, !t.HasTarget)
 	if err := m.owner().Claim(fusefs.WALPoint(dir)); err != nil {
 		return err
@@ -146,24 +128,35 @@ func (m *Machine) Write(ctx context.Context, t *takeover.TakeOver, mountID strin
 	if _, err := m.mounts.MountRestore(ctx, pages, mount, src.Position().Branch, tree); err != nil {
 		return err
 	}
-	m.logDirectory(tree, legacy, m.hasSeeded)
+	m.logDirectory(tree, kept)
 	m.hasSeeded = false
-	return nil
+	return m.install(dir, in)
 }
 
-// logDirectory omits the notes for the first directory of a new database, which has nothing to inherit.
-func (m *Machine) logDirectory(tree *datadir.Tree, legacy *takeover.Legacy, isFirst bool) {
-	m.Log.Info("mounted the successor", "lsn", tree.At, "timeline", tree.Timeline, "kept", strings.Join(legacy.Kept, ", "))
-	for _, text := range slices.Concat(legacy.Warnings, tree.Required) {
-		m.Log.Warn(text)
+// inheritAttached logs nothing for the first directory of a new database, which has nothing to inherit.
+func (m *Machine) inheritAttached(legacy *takeover.Legacy) *inheritance {
+	in := &inheritance{Inheritance: legacy.Inheritance}
+	if m.hasSeeded {
+		return in
 	}
+	for _, warning := range legacy.Warnings {
+		in.notices = append(in.notices, notice{noticeSlots, warning})
+	}
+	for _, note := range legacy.Notes {
+		m.Log.Info(note)
+	}
+	return in
+}
+
+func (m *Machine) logDirectory(tree *datadir.Tree, kept *keptSet) {
+	m.Log.Info("mounted the successor", "lsn", tree.At, "timeline", tree.Timeline)
 	for _, d := range tree.Damaged {
 		m.Log.Warn("damaged: " + d.String())
 	}
-	if isFirst {
+	if m.hasSeeded || kept.hasConfiguration() {
 		return
 	}
-	for _, note := range slices.Concat(legacy.Notes, tree.Notes) {
+	for _, note := range tree.Notes {
 		m.Log.Info(note)
 	}
 }

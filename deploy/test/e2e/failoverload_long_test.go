@@ -20,13 +20,17 @@ import (
 	"everpage/deploy/test/primarytest"
 )
 
-const loadPause = 20 * time.Millisecond
+const (
+	loadPause      = 20 * time.Millisecond
+	sentToConsumer = "sent to the logical consumer"
+)
 
 // failoverLoad is the clients of a failoverSite, and the stock servers beside it.
 type failoverLoad struct {
 	*failoverSite
 	clients   *ledger.Clients
 	publisher *pgtest.Server
+	files     *filesLoad
 	standby   *pgtest.Server // nil without page images, which a standby needs
 
 	prepared sightings             // whose PREPARE TRANSACTION was confirmed
@@ -37,6 +41,8 @@ type failoverLoad struct {
 func (s *failoverSite) startFullLoad() *failoverLoad {
 	l := &failoverLoad{failoverSite: s, clients: ledger.NewClients(s.t.Context()), learned: map[string]*sightings{}, counts: map[string]int{}}
 	s.t.Cleanup(l.clients.Stop)
+	l.files = s.startFilesLoad(l.clients)
+	s.must("select pg_create_logical_replication_slot('" + consumerSlot + "', 'test_decoding')")
 	if mustQuery(s.t, s.url(), showImages) == "on" {
 		l.standby = s.startStandby(s.major, s.restoreCommand())
 		l.clients.Go(ledger.Dial(l.standby.URI("postgres")), loadPause, l.watch("read on the standby").readNewest)
@@ -51,7 +57,7 @@ func (s *failoverSite) startFullLoad() *failoverLoad {
 		l.clients.Go(ledger.Dial(primarytest.URL(c)), loadPause, s.readLast)
 		l.clients.Go(ledger.Dial(primarytest.URL(c)), loadPause, read.readNewest)
 	}
-	l.learned["sent to the logical consumer"] = s.startConsumer(l.clients)
+	l.learned[sentToConsumer] = s.startConsumer(l.clients)
 	return l
 }
 
@@ -157,6 +163,23 @@ func (l *failoverLoad) check() {
 	}
 	l.wantLearned()
 	l.wantPublished()
+	l.wantConsumed()
+	l.files.check()
+}
+
+// wantConsumed waits until the logical consumer was sent every commit that is confirmed now.
+func (l *failoverLoad) wantConsumed() {
+	l.t.Helper()
+	missing := map[int64]bool{}
+	for _, c := range l.learned["confirmed"].list() {
+		missing[int64(c.ID)] = true
+	}
+	eventually(l.t, "the logical consumer has all commits", func() (bool, string) {
+		for _, c := range l.learned[sentToConsumer].list() {
+			delete(missing, int64(c.ID))
+		}
+		return len(missing) == 0, fmt.Sprint(len(missing), " are missing")
+	})
 }
 
 func (l *failoverLoad) wantLearned() {
@@ -193,6 +216,7 @@ func (l *failoverLoad) stop() {
 	l.wantLedger()
 	l.wantLearned()
 	l.wantPublished()
+	l.files.compare()
 	l.must("select pg_drop_replication_slot(slot_name) from pg_replication_slots where not active")
 	if l.standby != nil {
 		const digest = "select count(*) || ' ' || sum(id) || ' ' || (select sum(n::bigint * id) from counters) from acks"

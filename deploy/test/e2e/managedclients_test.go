@@ -112,7 +112,7 @@ func (s *sightings) consume(ctx context.Context, client *pgx.Conn) error {
 	}
 }
 
-// startDecoding creates the slot unless it exists. A crash of the primary loses it.
+// startDecoding creates the slot unless it exists.
 func startDecoding(ctx context.Context, conn *pgconn.PgConn) error {
 	const duplicateObject = "42710"
 	ctx, cancel := context.WithTimeout(ctx, clientTimeout)

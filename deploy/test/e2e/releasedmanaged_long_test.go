@@ -56,10 +56,13 @@ func (m *managed) wantUpgraded() {
 func testRollingManaged(t *testing.T, release string) {
 	m := newReleasedManaged(t, release, 3)
 	holder, spare := m.copies[0], m.newCopy()
+	m.must("alter system set wal_level = logical")
+	noError(t, holder.Stop())
+	noError(t, holder.Start())
 	spare.Binary = release
-	m.startSpare(spare)
 	directory := m.awaitHolder(holder)
-	m.must(createPhysicalSlot, "alter system set work_mem = '7MB'")
+	m.startSpare(spare)
+	m.must(createPhysicalSlot, "alter system set work_mem = '7MB'", "create table log (i int)", createCDCSlot, "insert into log values (1)")
 	m.startLoad()
 	for _, n := range m.nodes {
 		m.upgradeNode(n)
@@ -81,7 +84,7 @@ func testRollingManaged(t *testing.T, release string) {
 	m.startSpare(holder)
 	directory = m.awaitHolder(spare)
 	m.wantUpgraded()
-	want(t, m.url(), userSlots, "replica")
+	want(t, m.url(), userSlots, "cdc replica")
 	want(t, m.url(), "show work_mem", "7MB")
 	m.awaitDirectories(holder, 0)
 	healthy(t, m.node(), "after the upgrade")
@@ -92,6 +95,7 @@ func testRollingManaged(t *testing.T, release string) {
 	noError(t, spare.KillMachine())
 	m.awaitHolder(holder)
 	m.wantCommits()
+	want(t, m.url(), countDecoded, "1")
 }
 
 // testReleasedManaged upgrades a single machine whose server was shut down cleanly, before or after the upgrade of its node.

@@ -52,7 +52,7 @@ func (w *world) manage(a *arguments) {
 	s.managed = m
 	m.restart()
 	w.must(w.admin(s.name, func(ctx context.Context, admin pb.AdminServiceClient) error {
-		_, err := admin.HandOver(ctx, &pb.HandOverRequest{})
+		_, err := admin.HandOver(ctx, &pb.HandOverRequest{Force: true})
 		return err
 	}))
 	old := s.primary()

@@ -128,7 +128,11 @@ func (c *Coordinator) ReleaseLock(ctx context.Context, tenure string, shutdown p
 	if err := c.cluster.State().CheckPrimaryFormat(); err != nil {
 		return err
 	}
-	_, err := c.cluster.Propose(ctx, &command.ReleaseLock{Tenure: tenure, Shutdown: shutdown})
+	release := &command.ReleaseLock{Tenure: tenure, Shutdown: shutdown}
+	if c.cluster.State().Format >= fsm.SenderFormat {
+		release.NowUS = time.Now().UnixMicro()
+	}
+	_, err := c.cluster.Propose(ctx, release)
 	return err
 }
 

@@ -29,11 +29,17 @@ func (c *Coordinator) runSteward(ctx context.Context) {
 		p := s.Primary
 		return s.TakeOvers.Unattended != 0 || p.Recovery != nil || len(p.Retained) > 0 || slices.ContainsFunc(s.Leases, isDisposable)
 	}
+	var captured string // the configuration for which a capture was last asked
 	for {
-		if _, err := c.cluster.Until(ctx, hasWork); err != nil {
+		s, err := c.cluster.Until(ctx, hasWork)
+		if err != nil {
 			return
 		}
-		err := c.settleQuorum(ctx)
+		if now := configurationOf(s); now != captured { // restores get that, and so does a recovery without a store key
+			captured = now
+			c.follow.Config.Trigger()
+		}
+		err = c.settleQuorum(ctx)
 		if c.cluster.IsLeader() {
 			err = errors.Join(err, c.advanceRecovery(ctx), c.changeQuorum(ctx), c.endLeases(ctx, isOfReplaced), c.releaseDirectories(ctx))
 		}

@@ -5,12 +5,14 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"everpage/chunk/ingest"
 	"everpage/cluster"
 	"everpage/cluster/command"
 	"everpage/cluster/fsm"
+	"everpage/cmd/internal/keptfiles"
 	"everpage/cmd/node/internal/follow"
 	"everpage/cmd/node/internal/succession"
 	"everpage/wal/pg"
@@ -53,6 +55,26 @@ func (c *Coordinator) checkUnattended(s *cluster.State, responds func(command.Me
 	}
 	if err := c.riskOfFailover(s, responds); err != nil {
 		return fmt.Errorf("%w; %s", err, forceAdvice)
+	}
+	return checkUnlogged(s)
+}
+
+// unloggedWait is how long the spares wait for a machine that alone has unlogged rows. It covers a reboot.
+const unloggedWait = 5 * time.Minute
+
+// checkUnlogged fails if the primary has too many unlogged rows to pass them on: for an order, and for some time after a clean
+// shutdown.
+func checkUnlogged(s *cluster.State) error {
+	p := s.Primary
+	loss := fmt.Sprintf("the unlogged tables on %s exceed the %s that a successor gets", p.Server, pg.PrettySize(keptfiles.MaxUnlogged))
+	const accept = `to empty them, run "everpage history fail-over --discard-unlogged"`
+	isStranded := p.Shutdown != 0 && fsm.KeptOf(s).Part(keptfiles.Unlogged).Omitted != ""
+	switch {
+	case p.Order.DiscardUnlogged, s.Follow.Sender == "":
+	case isStranded && time.Since(time.UnixMicro(p.ShutdownUS)) < unloggedWait:
+		return fmt.Errorf("%s, so the spares wait up to %.0f minutes for that machine; %s", loss, unloggedWait.Minutes(), accept)
+	case p.Order.ID != "" && p.Lock.Tenure != "" && mountedPrimaryOf(s).Mount.Usage.UnloggedBytes > keptfiles.MaxUnlogged:
+		return fmt.Errorf("%s; %s", loss, accept)
 	}
 	return nil
 }
@@ -176,9 +198,20 @@ func (c *Coordinator) collectQuorums(ctx context.Context, req Request) (Fence, e
 }
 
 // HandOver allows the copies to succeed the followed server, or withdraws that.
-func (c *Coordinator) HandOver(ctx context.Context, cancel bool) error {
-	if err := c.cluster.State().CheckPrimaryFormat(); err != nil {
+// Without force, it refuses a server that has replication slots of its own.
+func (c *Coordinator) HandOver(ctx context.Context, cancel, force bool) error {
+	s := c.cluster.State()
+	if err := s.CheckPrimaryFormat(); err != nil {
 		return err
+	}
+	if !cancel && !force && s.Follow.Conninfo != "" && !fsm.IsManaged(s) {
+		slots, err := c.follow.Slots.Others(ctx)
+		if err != nil {
+			return follow.StateErrorf("could not list the server's replication slots, which the successor would lack: %v; to accept that, add --force", err)
+		}
+		if len(slots) > 0 {
+			return follow.StateErrorf("the successor would lack the replication slots %s; drop them, or add --force", strings.Join(slots, ", "))
+		}
 	}
 	_, err := c.cluster.Propose(ctx, &command.SetHandOver{Cancel: cancel})
 	return err

@@ -11,6 +11,7 @@ import (
 	"everpage/cluster"
 	"everpage/cluster/command"
 	"everpage/cluster/fsm"
+	"everpage/cmd/internal/keptfiles"
 	"everpage/cmd/node/internal/follow"
 	"everpage/cmd/node/internal/succession"
 	"everpage/wal/pg"
@@ -91,6 +92,8 @@ type View struct {
 	Order      command.Order
 	CarriedOut string   // ID of the order for which the followed directory was made
 	Awaited    []string // see command.Recovery
+	// Configuration changes with the kept configuration.
+	Configuration string
 
 	// These are among the copy's own directories.
 	Resumable string   // its server may be started again
@@ -103,6 +106,7 @@ var errOldCopy = errors.New(`the nodes no longer log in to the server of "everpa
 // View returns how a state stands for a copy.
 func (c *Coordinator) View(s *cluster.State, who Copy) View {
 	v := View{Phase: phaseOf(s), Order: s.Primary.Order, CarriedOut: s.Primary.Last.Order, Refusal: c.checkUnattended(s, c.isAlive)}
+	v.Configuration = configurationOf(s)
 	if c.hasHolder(s) {
 		v.Holder = &s.Primary.Lock.PrimaryCopy
 	}
@@ -130,6 +134,11 @@ func (c *Coordinator) View(s *cluster.State, who Copy) View {
 		}
 	}
 	return v
+}
+
+// configurationOf returns a text that changes with the kept configuration.
+func configurationOf(s *cluster.State) string {
+	return strings.Join(fsm.KeptOf(s).Part(keptfiles.Configuration).Chunks, "")
 }
 
 // isResumable reports whether a directory is the primary's, and the nodes have no WAL beyond its clean shutdown.

@@ -47,6 +47,18 @@ func (s *Slots) all() ([]string, error) {
 // Known lists the slots that the source may have on any server.
 func (s *Slots) Known() []string { return s.keeper.Known(s.cluster.State()) }
 
+// Others lists the persistent slots of the attached server that are not the nodes'.
+func (s *Slots) Others(ctx context.Context) ([]string, error) {
+	conn, err := s.connector.Connect(ctx, s.cluster.State().Follow.Conninfo, stream.SQL, "everpage hand-over")
+	if err != nil {
+		return nil, err
+	}
+	defer conn.Close()
+	names, err := conn.PersistentSlots(ctx)
+	known := s.Known()
+	return slices.DeleteFunc(names, func(name string) bool { return slices.Contains(known, name) }), err
+}
+
 // ForgetLeftovers gives up the slots that are still to be dropped, because their servers no longer exist.
 func (s *Slots) ForgetLeftovers(ctx context.Context) error {
 	for _, l := range s.keeper.Leftovers() {

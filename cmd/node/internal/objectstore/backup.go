@@ -23,6 +23,7 @@ import (
 	"everpage/cmd/node/internal/clocks"
 	"everpage/cmd/node/internal/duty"
 	"everpage/cmd/node/internal/follow"
+	"everpage/cmd/node/internal/keptstore"
 	"everpage/cmd/node/internal/reconcile"
 	"everpage/wal"
 	"everpage/wal/pg"
@@ -45,6 +46,9 @@ type Options struct {
 	Node      string // its name
 	Archive   Archive
 	HoldError func() error // why the primary's slot cannot be advanced behind the archive
+
+	Kept     *keptstore.Store
+	Encrypts bool // the operator has a key for the store
 
 	Temporary bool // the node is read-only, and fills no shards
 
@@ -337,6 +341,7 @@ func (o *Objects) root() (backup.Root, bool) {
 		}
 	}
 	err = errors.Join(describeNamed(s, &r), describeTakeOvers(s, &r), o.describeSettings(s, &r))
+	o.describeKept(s, &r)
 	return r, err == nil
 }
 

@@ -41,7 +41,7 @@ func NeedsRoot(s, saved *fsm.State) bool {
 	moved := s.Follow.Kind != saved.Follow.Kind || (s.Follow.Kind != pg.KindPrimary && s.Follow.Conninfo != saved.Follow.Conninfo)
 	// The address of a successor is attached after its lineage is committed.
 	takenOver := s.TakeOvers.Epoch != saved.TakeOvers.Epoch || (s.TakeOvers.Epoch != 0 && s.Follow.Conninfo != saved.Follow.Conninfo)
-	takenOver = takenOver || !reflect.DeepEqual(senderOf(s), senderOf(saved))
+	takenOver = takenOver || !reflect.DeepEqual(senderOf(s), senderOf(saved)) || !sameKeptFiles(s, saved)
 	forked := len(s.Manifests) > 0 && !sameLineages(s, saved) // the first root comes with the first layers
 	changed := !sameKept(s, saved) || (!sameSettings(s, saved) && (len(s.Manifests) > 0 || outline != ""))
 	return (s.Main != 0 || outline != "") && (moved || takenOver || forked || changed || outline != Outline(saved))

@@ -17,6 +17,7 @@ import (
 	"everpage/cluster"
 	"everpage/cluster/command"
 	"everpage/cluster/fsm"
+	"everpage/cmd/node/internal/keptstore"
 	"everpage/cmd/node/internal/objectstore"
 	"everpage/wal/pg"
 	"everpage/wal/stream"
@@ -32,6 +33,7 @@ type Target struct {
 	Cluster      *cluster.Cluster
 	Store        *chunk.Store
 	Registry     *objectstore.Registry
+	Kept         *keptstore.Store
 	Connector    stream.Connector
 	Log          *slog.Logger
 	// SetMajor lets Store redo the pages of a lineage that the cluster does not know yet.

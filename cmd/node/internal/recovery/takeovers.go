@@ -2,10 +2,12 @@ package recovery
 
 import (
 	"context"
+	"fmt"
 	"slices"
 
 	"everpage/backup"
 	"everpage/cluster/command"
+	"everpage/cmd/internal/keptfiles"
 	"everpage/cmd/node/internal/follow"
 	"everpage/cmd/node/internal/objectstore"
 	"everpage/cmd/node/internal/succession"
@@ -64,9 +66,35 @@ func (n *source) recoverSender(ctx context.Context, root *backup.Root, sender st
 	if root.Sender == nil || n.Cluster.State().Branch(0) == nil {
 		return nil
 	}
-	_, err := n.Cluster.Propose(ctx, &command.RecoverPrimary{
-		Cluster: root.Sender.Cluster, Earlier: root.Sender.Earlier, Awaited: root.Sender.Machines, Sender: sender, Primary: root.Primary,
+	kept, err := n.recoverKept(root.Sender.Kept)
+	if err != nil {
+		return err
+	}
+	_, err = n.Cluster.Propose(ctx, &command.RecoverPrimary{
+		Cluster: root.Sender.Cluster, Earlier: root.Sender.Earlier, Awaited: root.Sender.Machines, Sender: sender, Primary: root.Primary, Kept: kept,
 		System: command.System{SystemIdentifier: root.SystemID, Major: root.Major, WALSegmentSize: uint32(root.WALSegmentSize)},
 	})
 	return err
+}
+
+// recoverKept stores the kept files of a root, which may be nil, and returns their record.
+func (n *source) recoverKept(stored *backup.Kept) (kept command.Kept, _ error) {
+	if stored == nil {
+		return kept, nil
+	}
+	kept.Directory = stored.Directory
+	kept.Missing = stored.Names
+	for _, name := range stored.Slots {
+		kept.Slots = append(kept.Slots, command.KeptSlot{Name: name})
+	}
+	chunks, part := keptfiles.Split(keptfiles.Configuration, stored.Pack)
+	for _, chunk := range chunks {
+		if err := n.Kept.Put(chunk); err != nil {
+			return kept, fmt.Errorf("could not store the kept files: %w", err)
+		}
+	}
+	if len(chunks) > 0 {
+		kept.Parts = []command.KeptPart{part}
+	}
+	return kept, nil
 }

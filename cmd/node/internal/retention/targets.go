@@ -10,6 +10,7 @@ import (
 	"everpage/cluster"
 	"everpage/cluster/command"
 	"everpage/cluster/fsm"
+	"everpage/wal"
 	"everpage/wal/pg"
 )
 
@@ -166,6 +167,10 @@ func (r *Retention) hold(t *Target, s *cluster.State, b fsm.Branch, stored map[s
 	// The record that awaits a repair may be in an ancestor.
 	if _, isAncestor := s.MainLeft(b.Number); isAncestor || b.Number == s.Main {
 		p, _ := r.store.Progress(s.Main)
+		if from := fsm.KeptOf(s).OldestWAL(); from != 0 {
+			from = wal.SegmentSize(s.Follow.WALSegmentSize).Floor(from)
+			t.lower(from, heldOnPurpose, "a replication slot or the archiver of the primary, which needs the WAL from "+from.String())
+		}
 		if from, held := p.RereadFrom(); held {
 			t.lower(from, heldOnPurpose, "a record at "+from.String()+" that cannot be redone: a newer release can repair it (everpage repair)")
 		}

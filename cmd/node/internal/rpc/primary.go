@@ -107,7 +107,7 @@ func claimFromWire(c *pb.LockClaim) (failover.Claim, error) {
 func viewToWire(v failover.View) *pb.PrimaryView {
 	view := &pb.PrimaryView{
 		Phase: phases[v.Phase], Followed: v.Followed, Resumable: v.Resumable, Replaced: v.Deletable, Deliver: v.Deliver, Awaited: v.Awaited,
-		CarriedOut: v.CarriedOut, AcceptsWal: true,
+		CarriedOut: v.CarriedOut, AcceptsWal: true, Configuration: v.Configuration,
 	}
 	if v.Holder != nil {
 		view.Holder = &pb.PrimaryCopy{Name: v.Holder.Name, Address: v.Holder.Address}
@@ -202,7 +202,7 @@ func (a *admin) AttachHolder(ctx context.Context, req *pb.AttachHolderRequest) (
 
 // HandOver implements pb.AdminServiceServer.
 func (a *admin) HandOver(ctx context.Context, req *pb.HandOverRequest) (*pb.HandOverResponse, error) {
-	return &pb.HandOverResponse{}, adminError(a.n.failover.HandOver(ctx, req.Cancel))
+	return &pb.HandOverResponse{}, adminError(a.n.failover.HandOver(ctx, req.Cancel, req.Force))
 }
 
 // ConfirmRecovery implements pb.AdminServiceServer.
@@ -229,7 +229,7 @@ func (n *Services) orderFromWire(ctx context.Context, o *pb.FailoverOrder) (comm
 	case o.Id == "" || len(o.Id) > maxTenure:
 		return command.Order{}, status.Error(codes.InvalidArgument, "invalid ID of an order")
 	case o.Lsn == 0:
-		return command.Order{ID: o.Id, Force: o.Force}, nil
+		return command.Order{ID: o.Id, Force: o.Force, DiscardUnlogged: o.DiscardUnlogged}, nil
 	}
 	at, err := n.pages.Position(ctx, pageapi.Position{Branch: o.Branch, LSN: pg.LSN(o.Lsn)}, resolveWait)
 	if err != nil {
@@ -252,6 +252,7 @@ func (n *Services) PrimaryStatus(s *cluster.State) *pb.PrimaryStatus {
 	if _, progress := n.follow.SenderProgress(); progress != nil {
 		st.OverriddenWalLevel = progress.OverriddenWALLevel
 	}
+	describeKept(st, fsm.KeptOf(s))
 	if p.Last.From != "" {
 		st.Last = &pb.Failover{From: p.Last.From, To: p.Last.To, BeganUs: p.Last.BeganUS, Planned: p.Last.Planned}
 	}

@@ -22,6 +22,7 @@ import (
 	"everpage/cmd/node/internal/failover"
 	"everpage/cmd/node/internal/follow"
 	"everpage/cmd/node/internal/inventory"
+	"everpage/cmd/node/internal/keptstore"
 	"everpage/cmd/node/internal/keys"
 	"everpage/cmd/node/internal/latest"
 	"everpage/cmd/node/internal/named"
@@ -70,6 +71,7 @@ type Options struct {
 	Cache     *diskcache.Cache     // nil: the node may take what it needs on disk
 	Trimmer   *diskcache.Trimmer   // nil: there is no object store
 	Keys      *keys.Keys
+	Kept      *keptstore.Store
 	Log       *slog.Logger
 	Duties    *duty.Board
 }

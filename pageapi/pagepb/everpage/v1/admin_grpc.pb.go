@@ -29,6 +29,10 @@ const (
 	AdminService_HoldLock_FullMethodName                 = "/everpage.v1.AdminService/HoldLock"
 	AdminService_ReleaseLock_FullMethodName              = "/everpage.v1.AdminService/ReleaseLock"
 	AdminService_AttachHolder_FullMethodName             = "/everpage.v1.AdminService/AttachHolder"
+	AdminService_PutKeptChunk_FullMethodName             = "/everpage.v1.AdminService/PutKeptChunk"
+	AdminService_GetKeptChunk_FullMethodName             = "/everpage.v1.AdminService/GetKeptChunk"
+	AdminService_PutKeptFiles_FullMethodName             = "/everpage.v1.AdminService/PutKeptFiles"
+	AdminService_GetKeptFiles_FullMethodName             = "/everpage.v1.AdminService/GetKeptFiles"
 	AdminService_HandOver_FullMethodName                 = "/everpage.v1.AdminService/HandOver"
 	AdminService_ConfirmRecovery_FullMethodName          = "/everpage.v1.AdminService/ConfirmRecovery"
 	AdminService_OrderFailover_FullMethodName            = "/everpage.v1.AdminService/OrderFailover"
@@ -98,6 +102,14 @@ type AdminServiceClient interface {
 	ReleaseLock(ctx context.Context, in *ReleaseLockRequest, opts ...grpc.CallOption) (*ReleaseLockResponse, error)
 	// AttachHolder attaches the seed of a new database.
 	AttachHolder(ctx context.Context, in *AttachHolderRequest, opts ...grpc.CallOption) (*AttachHolderResponse, error)
+	// PutKeptChunk stores a piece of the primary's kept files on this host.
+	PutKeptChunk(ctx context.Context, in *PutKeptChunkRequest, opts ...grpc.CallOption) (*PutKeptChunkResponse, error)
+	// GetKeptChunk returns it.
+	GetKeptChunk(ctx context.Context, in *GetKeptChunkRequest, opts ...grpc.CallOption) (*GetKeptChunkResponse, error)
+	// PutKeptFiles replaces the record of the kept files, unless the directory is fenced.
+	PutKeptFiles(ctx context.Context, in *PutKeptFilesRequest, opts ...grpc.CallOption) (*PutKeptFilesResponse, error)
+	// GetKeptFiles returns it.
+	GetKeptFiles(ctx context.Context, in *GetKeptFilesRequest, opts ...grpc.CallOption) (*GetKeptFilesResponse, error)
 	// HandOver lets the copies succeed the attached primary at its next clean shutdown.
 	HandOver(ctx context.Context, in *HandOverRequest, opts ...grpc.CallOption) (*HandOverResponse, error)
 	// ConfirmRecovery lets recovered nodes go on without the machines that have not reported.
@@ -289,6 +301,46 @@ func (c *adminServiceClient) AttachHolder(ctx context.Context, in *AttachHolderR
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(AttachHolderResponse)
 	err := c.cc.Invoke(ctx, AdminService_AttachHolder_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *adminServiceClient) PutKeptChunk(ctx context.Context, in *PutKeptChunkRequest, opts ...grpc.CallOption) (*PutKeptChunkResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(PutKeptChunkResponse)
+	err := c.cc.Invoke(ctx, AdminService_PutKeptChunk_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *adminServiceClient) GetKeptChunk(ctx context.Context, in *GetKeptChunkRequest, opts ...grpc.CallOption) (*GetKeptChunkResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(GetKeptChunkResponse)
+	err := c.cc.Invoke(ctx, AdminService_GetKeptChunk_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *adminServiceClient) PutKeptFiles(ctx context.Context, in *PutKeptFilesRequest, opts ...grpc.CallOption) (*PutKeptFilesResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(PutKeptFilesResponse)
+	err := c.cc.Invoke(ctx, AdminService_PutKeptFiles_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *adminServiceClient) GetKeptFiles(ctx context.Context, in *GetKeptFilesRequest, opts ...grpc.CallOption) (*GetKeptFilesResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(GetKeptFilesResponse)
+	err := c.cc.Invoke(ctx, AdminService_GetKeptFiles_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -752,6 +804,14 @@ type AdminServiceServer interface {
 	ReleaseLock(context.Context, *ReleaseLockRequest) (*ReleaseLockResponse, error)
 	// AttachHolder attaches the seed of a new database.
 	AttachHolder(context.Context, *AttachHolderRequest) (*AttachHolderResponse, error)
+	// PutKeptChunk stores a piece of the primary's kept files on this host.
+	PutKeptChunk(context.Context, *PutKeptChunkRequest) (*PutKeptChunkResponse, error)
+	// GetKeptChunk returns it.
+	GetKeptChunk(context.Context, *GetKeptChunkRequest) (*GetKeptChunkResponse, error)
+	// PutKeptFiles replaces the record of the kept files, unless the directory is fenced.
+	PutKeptFiles(context.Context, *PutKeptFilesRequest) (*PutKeptFilesResponse, error)
+	// GetKeptFiles returns it.
+	GetKeptFiles(context.Context, *GetKeptFilesRequest) (*GetKeptFilesResponse, error)
 	// HandOver lets the copies succeed the attached primary at its next clean shutdown.
 	HandOver(context.Context, *HandOverRequest) (*HandOverResponse, error)
 	// ConfirmRecovery lets recovered nodes go on without the machines that have not reported.
@@ -871,6 +931,18 @@ func (UnimplementedAdminServiceServer) ReleaseLock(context.Context, *ReleaseLock
 }
 func (UnimplementedAdminServiceServer) AttachHolder(context.Context, *AttachHolderRequest) (*AttachHolderResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method AttachHolder not implemented")
+}
+func (UnimplementedAdminServiceServer) PutKeptChunk(context.Context, *PutKeptChunkRequest) (*PutKeptChunkResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method PutKeptChunk not implemented")
+}
+func (UnimplementedAdminServiceServer) GetKeptChunk(context.Context, *GetKeptChunkRequest) (*GetKeptChunkResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method GetKeptChunk not implemented")
+}
+func (UnimplementedAdminServiceServer) PutKeptFiles(context.Context, *PutKeptFilesRequest) (*PutKeptFilesResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method PutKeptFiles not implemented")
+}
+func (UnimplementedAdminServiceServer) GetKeptFiles(context.Context, *GetKeptFilesRequest) (*GetKeptFilesResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method GetKeptFiles not implemented")
 }
 func (UnimplementedAdminServiceServer) HandOver(context.Context, *HandOverRequest) (*HandOverResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method HandOver not implemented")
@@ -1207,6 +1279,78 @@ func _AdminService_AttachHolder_Handler(srv interface{}, ctx context.Context, de
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(AdminServiceServer).AttachHolder(ctx, req.(*AttachHolderRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _AdminService_PutKeptChunk_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(PutKeptChunkRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServiceServer).PutKeptChunk(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: AdminService_PutKeptChunk_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServiceServer).PutKeptChunk(ctx, req.(*PutKeptChunkRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _AdminService_GetKeptChunk_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(GetKeptChunkRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServiceServer).GetKeptChunk(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: AdminService_GetKeptChunk_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServiceServer).GetKeptChunk(ctx, req.(*GetKeptChunkRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _AdminService_PutKeptFiles_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(PutKeptFilesRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServiceServer).PutKeptFiles(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: AdminService_PutKeptFiles_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServiceServer).PutKeptFiles(ctx, req.(*PutKeptFilesRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _AdminService_GetKeptFiles_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(GetKeptFilesRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServiceServer).GetKeptFiles(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: AdminService_GetKeptFiles_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServiceServer).GetKeptFiles(ctx, req.(*GetKeptFilesRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -1949,6 +2093,22 @@ var AdminService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "AttachHolder",
 			Handler:    _AdminService_AttachHolder_Handler,
+		},
+		{
+			MethodName: "PutKeptChunk",
+			Handler:    _AdminService_PutKeptChunk_Handler,
+		},
+		{
+			MethodName: "GetKeptChunk",
+			Handler:    _AdminService_GetKeptChunk_Handler,
+		},
+		{
+			MethodName: "PutKeptFiles",
+			Handler:    _AdminService_PutKeptFiles_Handler,
+		},
+		{
+			MethodName: "GetKeptFiles",
+			Handler:    _AdminService_GetKeptFiles_Handler,
 		},
 		{
 			MethodName: "HandOver",

@@ -470,6 +470,7 @@ type PrimaryView struct {
 	Deliver       string                 `protobuf:"bytes,12,opt,name=deliver,proto3" json:"deliver,omitempty"`                          // a directory of the request whose WAL the recovered nodes may lack
 	Awaited       []string               `protobuf:"bytes,13,rep,name=awaited,proto3" json:"awaited,omitempty"`                          // the machines that have yet to report to the recovered nodes
 	AcceptsWal    bool                   `protobuf:"varint,14,opt,name=accepts_wal,json=acceptsWal,proto3" json:"accepts_wal,omitempty"` // false for a node of release 0.8
+	Configuration string                 `protobuf:"bytes,15,opt,name=configuration,proto3" json:"configuration,omitempty"`              // changes with the kept configuration
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -595,14 +596,22 @@ func (x *PrimaryView) GetAcceptsWal() bool {
 	return false
 }
 
+func (x *PrimaryView) GetConfiguration() string {
+	if x != nil {
+		return x.Configuration
+	}
+	return ""
+}
+
 type FailoverOrder struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Id            string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
-	Force         bool                   `protobuf:"varint,2,opt,name=force,proto3" json:"force,omitempty"`   // it accepts the loss of commits
-	Branch        uint32                 `protobuf:"varint,3,opt,name=branch,proto3" json:"branch,omitempty"` // of the target
-	Lsn           uint64                 `protobuf:"varint,4,opt,name=lsn,proto3" json:"lsn,omitempty"`       // 0: there is no target
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state           protoimpl.MessageState `protogen:"open.v1"`
+	Id              string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	Force           bool                   `protobuf:"varint,2,opt,name=force,proto3" json:"force,omitempty"`   // it accepts the loss of commits
+	Branch          uint32                 `protobuf:"varint,3,opt,name=branch,proto3" json:"branch,omitempty"` // of the target
+	Lsn             uint64                 `protobuf:"varint,4,opt,name=lsn,proto3" json:"lsn,omitempty"`       // 0: there is no target
+	DiscardUnlogged bool                   `protobuf:"varint,5,opt,name=discard_unlogged,json=discardUnlogged,proto3" json:"discard_unlogged,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *FailoverOrder) Reset() {
@@ -661,6 +670,13 @@ func (x *FailoverOrder) GetLsn() uint64 {
 		return x.Lsn
 	}
 	return 0
+}
+
+func (x *FailoverOrder) GetDiscardUnlogged() bool {
+	if x != nil {
+		return x.DiscardUnlogged
+	}
+	return false
 }
 
 type HoldLockRequest struct {
@@ -1023,16 +1039,361 @@ func (*ConfirmRecoveryResponse) Descriptor() ([]byte, []int) {
 	return file_everpage_v1_primary_proto_rawDescGZIP(), []int{13}
 }
 
+type PutKeptChunkRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Secret        string                 `protobuf:"bytes,1,opt,name=secret,proto3" json:"secret,omitempty"` // the ID of the directory's mount
+	Chunk         []byte                 `protobuf:"bytes,2,opt,name=chunk,proto3" json:"chunk,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PutKeptChunkRequest) Reset() {
+	*x = PutKeptChunkRequest{}
+	mi := &file_everpage_v1_primary_proto_msgTypes[14]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PutKeptChunkRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PutKeptChunkRequest) ProtoMessage() {}
+
+func (x *PutKeptChunkRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_everpage_v1_primary_proto_msgTypes[14]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PutKeptChunkRequest.ProtoReflect.Descriptor instead.
+func (*PutKeptChunkRequest) Descriptor() ([]byte, []int) {
+	return file_everpage_v1_primary_proto_rawDescGZIP(), []int{14}
+}
+
+func (x *PutKeptChunkRequest) GetSecret() string {
+	if x != nil {
+		return x.Secret
+	}
+	return ""
+}
+
+func (x *PutKeptChunkRequest) GetChunk() []byte {
+	if x != nil {
+		return x.Chunk
+	}
+	return nil
+}
+
+type PutKeptChunkResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PutKeptChunkResponse) Reset() {
+	*x = PutKeptChunkResponse{}
+	mi := &file_everpage_v1_primary_proto_msgTypes[15]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PutKeptChunkResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PutKeptChunkResponse) ProtoMessage() {}
+
+func (x *PutKeptChunkResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_everpage_v1_primary_proto_msgTypes[15]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PutKeptChunkResponse.ProtoReflect.Descriptor instead.
+func (*PutKeptChunkResponse) Descriptor() ([]byte, []int) {
+	return file_everpage_v1_primary_proto_rawDescGZIP(), []int{15}
+}
+
+type GetKeptChunkRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Hash          string                 `protobuf:"bytes,1,opt,name=hash,proto3" json:"hash,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetKeptChunkRequest) Reset() {
+	*x = GetKeptChunkRequest{}
+	mi := &file_everpage_v1_primary_proto_msgTypes[16]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetKeptChunkRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetKeptChunkRequest) ProtoMessage() {}
+
+func (x *GetKeptChunkRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_everpage_v1_primary_proto_msgTypes[16]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetKeptChunkRequest.ProtoReflect.Descriptor instead.
+func (*GetKeptChunkRequest) Descriptor() ([]byte, []int) {
+	return file_everpage_v1_primary_proto_rawDescGZIP(), []int{16}
+}
+
+func (x *GetKeptChunkRequest) GetHash() string {
+	if x != nil {
+		return x.Hash
+	}
+	return ""
+}
+
+type GetKeptChunkResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Chunk         []byte                 `protobuf:"bytes,1,opt,name=chunk,proto3" json:"chunk,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetKeptChunkResponse) Reset() {
+	*x = GetKeptChunkResponse{}
+	mi := &file_everpage_v1_primary_proto_msgTypes[17]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetKeptChunkResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetKeptChunkResponse) ProtoMessage() {}
+
+func (x *GetKeptChunkResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_everpage_v1_primary_proto_msgTypes[17]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetKeptChunkResponse.ProtoReflect.Descriptor instead.
+func (*GetKeptChunkResponse) Descriptor() ([]byte, []int) {
+	return file_everpage_v1_primary_proto_rawDescGZIP(), []int{17}
+}
+
+func (x *GetKeptChunkResponse) GetChunk() []byte {
+	if x != nil {
+		return x.Chunk
+	}
+	return nil
+}
+
+type PutKeptFilesRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Secret        string                 `protobuf:"bytes,1,opt,name=secret,proto3" json:"secret,omitempty"` // as in PutKeptChunkRequest
+	Record        []byte                 `protobuf:"bytes,2,opt,name=record,proto3" json:"record,omitempty"` // in JSON
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PutKeptFilesRequest) Reset() {
+	*x = PutKeptFilesRequest{}
+	mi := &file_everpage_v1_primary_proto_msgTypes[18]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PutKeptFilesRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PutKeptFilesRequest) ProtoMessage() {}
+
+func (x *PutKeptFilesRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_everpage_v1_primary_proto_msgTypes[18]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PutKeptFilesRequest.ProtoReflect.Descriptor instead.
+func (*PutKeptFilesRequest) Descriptor() ([]byte, []int) {
+	return file_everpage_v1_primary_proto_rawDescGZIP(), []int{18}
+}
+
+func (x *PutKeptFilesRequest) GetSecret() string {
+	if x != nil {
+		return x.Secret
+	}
+	return ""
+}
+
+func (x *PutKeptFilesRequest) GetRecord() []byte {
+	if x != nil {
+		return x.Record
+	}
+	return nil
+}
+
+type PutKeptFilesResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PutKeptFilesResponse) Reset() {
+	*x = PutKeptFilesResponse{}
+	mi := &file_everpage_v1_primary_proto_msgTypes[19]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PutKeptFilesResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PutKeptFilesResponse) ProtoMessage() {}
+
+func (x *PutKeptFilesResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_everpage_v1_primary_proto_msgTypes[19]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PutKeptFilesResponse.ProtoReflect.Descriptor instead.
+func (*PutKeptFilesResponse) Descriptor() ([]byte, []int) {
+	return file_everpage_v1_primary_proto_rawDescGZIP(), []int{19}
+}
+
+type GetKeptFilesRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetKeptFilesRequest) Reset() {
+	*x = GetKeptFilesRequest{}
+	mi := &file_everpage_v1_primary_proto_msgTypes[20]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetKeptFilesRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetKeptFilesRequest) ProtoMessage() {}
+
+func (x *GetKeptFilesRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_everpage_v1_primary_proto_msgTypes[20]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetKeptFilesRequest.ProtoReflect.Descriptor instead.
+func (*GetKeptFilesRequest) Descriptor() ([]byte, []int) {
+	return file_everpage_v1_primary_proto_rawDescGZIP(), []int{20}
+}
+
+type GetKeptFilesResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Record        []byte                 `protobuf:"bytes,1,opt,name=record,proto3" json:"record,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetKeptFilesResponse) Reset() {
+	*x = GetKeptFilesResponse{}
+	mi := &file_everpage_v1_primary_proto_msgTypes[21]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetKeptFilesResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetKeptFilesResponse) ProtoMessage() {}
+
+func (x *GetKeptFilesResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_everpage_v1_primary_proto_msgTypes[21]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetKeptFilesResponse.ProtoReflect.Descriptor instead.
+func (*GetKeptFilesResponse) Descriptor() ([]byte, []int) {
+	return file_everpage_v1_primary_proto_rawDescGZIP(), []int{21}
+}
+
+func (x *GetKeptFilesResponse) GetRecord() []byte {
+	if x != nil {
+		return x.Record
+	}
+	return nil
+}
+
 type HandOverRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Cancel        bool                   `protobuf:"varint,1,opt,name=cancel,proto3" json:"cancel,omitempty"`
+	Force         bool                   `protobuf:"varint,2,opt,name=force,proto3" json:"force,omitempty"` // accepts the loss of replication slots
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *HandOverRequest) Reset() {
 	*x = HandOverRequest{}
-	mi := &file_everpage_v1_primary_proto_msgTypes[14]
+	mi := &file_everpage_v1_primary_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1044,7 +1405,7 @@ func (x *HandOverRequest) String() string {
 func (*HandOverRequest) ProtoMessage() {}
 
 func (x *HandOverRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_primary_proto_msgTypes[14]
+	mi := &file_everpage_v1_primary_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1057,12 +1418,19 @@ func (x *HandOverRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HandOverRequest.ProtoReflect.Descriptor instead.
 func (*HandOverRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_primary_proto_rawDescGZIP(), []int{14}
+	return file_everpage_v1_primary_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *HandOverRequest) GetCancel() bool {
 	if x != nil {
 		return x.Cancel
+	}
+	return false
+}
+
+func (x *HandOverRequest) GetForce() bool {
+	if x != nil {
+		return x.Force
 	}
 	return false
 }
@@ -1075,7 +1443,7 @@ type HandOverResponse struct {
 
 func (x *HandOverResponse) Reset() {
 	*x = HandOverResponse{}
-	mi := &file_everpage_v1_primary_proto_msgTypes[15]
+	mi := &file_everpage_v1_primary_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1087,7 +1455,7 @@ func (x *HandOverResponse) String() string {
 func (*HandOverResponse) ProtoMessage() {}
 
 func (x *HandOverResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_primary_proto_msgTypes[15]
+	mi := &file_everpage_v1_primary_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1100,7 +1468,7 @@ func (x *HandOverResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HandOverResponse.ProtoReflect.Descriptor instead.
 func (*HandOverResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_primary_proto_rawDescGZIP(), []int{15}
+	return file_everpage_v1_primary_proto_rawDescGZIP(), []int{23}
 }
 
 type OrderFailoverRequest struct {
@@ -1112,7 +1480,7 @@ type OrderFailoverRequest struct {
 
 func (x *OrderFailoverRequest) Reset() {
 	*x = OrderFailoverRequest{}
-	mi := &file_everpage_v1_primary_proto_msgTypes[16]
+	mi := &file_everpage_v1_primary_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1124,7 +1492,7 @@ func (x *OrderFailoverRequest) String() string {
 func (*OrderFailoverRequest) ProtoMessage() {}
 
 func (x *OrderFailoverRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_primary_proto_msgTypes[16]
+	mi := &file_everpage_v1_primary_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1137,7 +1505,7 @@ func (x *OrderFailoverRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OrderFailoverRequest.ProtoReflect.Descriptor instead.
 func (*OrderFailoverRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_primary_proto_rawDescGZIP(), []int{16}
+	return file_everpage_v1_primary_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *OrderFailoverRequest) GetOrder() *FailoverOrder {
@@ -1155,7 +1523,7 @@ type OrderFailoverResponse struct {
 
 func (x *OrderFailoverResponse) Reset() {
 	*x = OrderFailoverResponse{}
-	mi := &file_everpage_v1_primary_proto_msgTypes[17]
+	mi := &file_everpage_v1_primary_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1167,7 +1535,7 @@ func (x *OrderFailoverResponse) String() string {
 func (*OrderFailoverResponse) ProtoMessage() {}
 
 func (x *OrderFailoverResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_primary_proto_msgTypes[17]
+	mi := &file_everpage_v1_primary_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1180,7 +1548,7 @@ func (x *OrderFailoverResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OrderFailoverResponse.ProtoReflect.Descriptor instead.
 func (*OrderFailoverResponse) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_primary_proto_rawDescGZIP(), []int{17}
+	return file_everpage_v1_primary_proto_rawDescGZIP(), []int{25}
 }
 
 // PrimaryStatus is the part of a status that concerns the copies.
@@ -1192,13 +1560,15 @@ type PrimaryStatus struct {
 	Last               *Failover              `protobuf:"bytes,4,opt,name=last,proto3" json:"last,omitempty"`
 	SendsWal           bool                   `protobuf:"varint,5,opt,name=sends_wal,json=sendsWal,proto3" json:"sends_wal,omitempty"`                                // the primary's mount sends the WAL, and no node logs in to its server
 	OverriddenWalLevel string                 `protobuf:"bytes,6,opt,name=overridden_wal_level,json=overriddenWalLevel,proto3" json:"overridden_wal_level,omitempty"` // with which the server runs, because its configuration says minimal
+	Notices            []*Notice              `protobuf:"bytes,7,rep,name=notices,proto3" json:"notices,omitempty"`
+	Holds              []*WalHold             `protobuf:"bytes,8,rep,name=holds,proto3" json:"holds,omitempty"`
 	unknownFields      protoimpl.UnknownFields
 	sizeCache          protoimpl.SizeCache
 }
 
 func (x *PrimaryStatus) Reset() {
 	*x = PrimaryStatus{}
-	mi := &file_everpage_v1_primary_proto_msgTypes[18]
+	mi := &file_everpage_v1_primary_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1210,7 +1580,7 @@ func (x *PrimaryStatus) String() string {
 func (*PrimaryStatus) ProtoMessage() {}
 
 func (x *PrimaryStatus) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_primary_proto_msgTypes[18]
+	mi := &file_everpage_v1_primary_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1223,7 +1593,7 @@ func (x *PrimaryStatus) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PrimaryStatus.ProtoReflect.Descriptor instead.
 func (*PrimaryStatus) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_primary_proto_rawDescGZIP(), []int{18}
+	return file_everpage_v1_primary_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *PrimaryStatus) GetView() *PrimaryView {
@@ -1268,6 +1638,126 @@ func (x *PrimaryStatus) GetOverriddenWalLevel() string {
 	return ""
 }
 
+func (x *PrimaryStatus) GetNotices() []*Notice {
+	if x != nil {
+		return x.Notices
+	}
+	return nil
+}
+
+func (x *PrimaryStatus) GetHolds() []*WalHold {
+	if x != nil {
+		return x.Holds
+	}
+	return nil
+}
+
+// Notice is a fault of the primary's files.
+type Notice struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Path          string                 `protobuf:"bytes,1,opt,name=path,proto3" json:"path,omitempty"` // of the file in the data directory whose deletion acknowledges it; empty if it ends by itself
+	Text          string                 `protobuf:"bytes,2,opt,name=text,proto3" json:"text,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Notice) Reset() {
+	*x = Notice{}
+	mi := &file_everpage_v1_primary_proto_msgTypes[27]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Notice) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Notice) ProtoMessage() {}
+
+func (x *Notice) ProtoReflect() protoreflect.Message {
+	mi := &file_everpage_v1_primary_proto_msgTypes[27]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Notice.ProtoReflect.Descriptor instead.
+func (*Notice) Descriptor() ([]byte, []int) {
+	return file_everpage_v1_primary_proto_rawDescGZIP(), []int{27}
+}
+
+func (x *Notice) GetPath() string {
+	if x != nil {
+		return x.Path
+	}
+	return ""
+}
+
+func (x *Notice) GetText() string {
+	if x != nil {
+		return x.Text
+	}
+	return ""
+}
+
+// WalHold retains the history from an LSN on.
+type WalHold struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Slot          string                 `protobuf:"bytes,1,opt,name=slot,proto3" json:"slot,omitempty"` // empty for the archiver
+	Lsn           uint64                 `protobuf:"varint,2,opt,name=lsn,proto3" json:"lsn,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *WalHold) Reset() {
+	*x = WalHold{}
+	mi := &file_everpage_v1_primary_proto_msgTypes[28]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *WalHold) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*WalHold) ProtoMessage() {}
+
+func (x *WalHold) ProtoReflect() protoreflect.Message {
+	mi := &file_everpage_v1_primary_proto_msgTypes[28]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use WalHold.ProtoReflect.Descriptor instead.
+func (*WalHold) Descriptor() ([]byte, []int) {
+	return file_everpage_v1_primary_proto_rawDescGZIP(), []int{28}
+}
+
+func (x *WalHold) GetSlot() string {
+	if x != nil {
+		return x.Slot
+	}
+	return ""
+}
+
+func (x *WalHold) GetLsn() uint64 {
+	if x != nil {
+		return x.Lsn
+	}
+	return 0
+}
+
 type Failover struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	From          string                 `protobuf:"bytes,1,opt,name=from,proto3" json:"from,omitempty"`
@@ -1280,7 +1770,7 @@ type Failover struct {
 
 func (x *Failover) Reset() {
 	*x = Failover{}
-	mi := &file_everpage_v1_primary_proto_msgTypes[19]
+	mi := &file_everpage_v1_primary_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1292,7 +1782,7 @@ func (x *Failover) String() string {
 func (*Failover) ProtoMessage() {}
 
 func (x *Failover) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_primary_proto_msgTypes[19]
+	mi := &file_everpage_v1_primary_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1305,7 +1795,7 @@ func (x *Failover) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Failover.ProtoReflect.Descriptor instead.
 func (*Failover) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_primary_proto_rawDescGZIP(), []int{19}
+	return file_everpage_v1_primary_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *Failover) GetFrom() string {
@@ -1346,7 +1836,7 @@ type MakePrimaryTokenRequest struct {
 
 func (x *MakePrimaryTokenRequest) Reset() {
 	*x = MakePrimaryTokenRequest{}
-	mi := &file_everpage_v1_primary_proto_msgTypes[20]
+	mi := &file_everpage_v1_primary_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1358,7 +1848,7 @@ func (x *MakePrimaryTokenRequest) String() string {
 func (*MakePrimaryTokenRequest) ProtoMessage() {}
 
 func (x *MakePrimaryTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_primary_proto_msgTypes[20]
+	mi := &file_everpage_v1_primary_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1371,7 +1861,7 @@ func (x *MakePrimaryTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MakePrimaryTokenRequest.ProtoReflect.Descriptor instead.
 func (*MakePrimaryTokenRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_primary_proto_rawDescGZIP(), []int{20}
+	return file_everpage_v1_primary_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *MakePrimaryTokenRequest) GetName() string {
@@ -1398,7 +1888,7 @@ type RedeemPrimaryTokenRequest struct {
 
 func (x *RedeemPrimaryTokenRequest) Reset() {
 	*x = RedeemPrimaryTokenRequest{}
-	mi := &file_everpage_v1_primary_proto_msgTypes[21]
+	mi := &file_everpage_v1_primary_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1410,7 +1900,7 @@ func (x *RedeemPrimaryTokenRequest) String() string {
 func (*RedeemPrimaryTokenRequest) ProtoMessage() {}
 
 func (x *RedeemPrimaryTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_everpage_v1_primary_proto_msgTypes[21]
+	mi := &file_everpage_v1_primary_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1423,7 +1913,7 @@ func (x *RedeemPrimaryTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RedeemPrimaryTokenRequest.ProtoReflect.Descriptor instead.
 func (*RedeemPrimaryTokenRequest) Descriptor() ([]byte, []int) {
-	return file_everpage_v1_primary_proto_rawDescGZIP(), []int{21}
+	return file_everpage_v1_primary_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *RedeemPrimaryTokenRequest) GetSecret() string {
@@ -1470,7 +1960,7 @@ const file_everpage_v1_primary_proto_rawDesc = "" +
 	"\fPURPOSE_LOOK\x10\x00\x12\x10\n" +
 	"\fPURPOSE_WAIT\x10\x01\x12\x11\n" +
 	"\rPURPOSE_LEAVE\x10\x02\x12\x10\n" +
-	"\fPURPOSE_HOLD\x10\x03\"\xc4\x04\n" +
+	"\fPURPOSE_HOLD\x10\x03\"\xea\x04\n" +
 	"\vPrimaryView\x124\n" +
 	"\x05phase\x18\x01 \x01(\x0e2\x1e.everpage.v1.PrimaryView.PhaseR\x05phase\x120\n" +
 	"\x06holder\x18\x02 \x01(\v2\x18.everpage.v1.PrimaryCopyR\x06holder\x120\n" +
@@ -1487,18 +1977,20 @@ const file_everpage_v1_primary_proto_rawDesc = "" +
 	"\adeliver\x18\f \x01(\tR\adeliver\x12\x18\n" +
 	"\aawaited\x18\r \x03(\tR\aawaited\x12\x1f\n" +
 	"\vaccepts_wal\x18\x0e \x01(\bR\n" +
-	"acceptsWal\"[\n" +
+	"acceptsWal\x12$\n" +
+	"\rconfiguration\x18\x0f \x01(\tR\rconfiguration\"[\n" +
 	"\x05Phase\x12\x0f\n" +
 	"\vPHASE_EMPTY\x10\x00\x12\x11\n" +
 	"\rPHASE_MANAGED\x10\x02\x12\x11\n" +
 	"\rPHASE_FOREIGN\x10\x03\x12\x15\n" +
 	"\x11PHASE_HANDED_OVER\x10\x04\"\x04\b\x01\x10\x01J\x04\b\t\x10\n" +
-	"\"_\n" +
+	"\"\x8a\x01\n" +
 	"\rFailoverOrder\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x14\n" +
 	"\x05force\x18\x02 \x01(\bR\x05force\x12\x16\n" +
 	"\x06branch\x18\x03 \x01(\rR\x06branch\x12\x10\n" +
-	"\x03lsn\x18\x04 \x01(\x04R\x03lsn\"\x90\x01\n" +
+	"\x03lsn\x18\x04 \x01(\x04R\x03lsn\x12)\n" +
+	"\x10discard_unlogged\x18\x05 \x01(\bR\x0fdiscardUnlogged\"\x90\x01\n" +
 	"\x0fHoldLockRequest\x12,\n" +
 	"\x05claim\x18\x01 \x01(\v2\x16.everpage.v1.LockClaimR\x05claim\x12;\n" +
 	"\tdirectory\x18\x02 \x01(\v2\x1d.everpage.v1.PrimaryDirectoryR\tdirectory\x12\x12\n" +
@@ -1519,20 +2011,44 @@ const file_everpage_v1_primary_proto_rawDesc = "" +
 	"\bpassword\x18\x02 \x01(\tR\bpassword\"\x16\n" +
 	"\x14AttachHolderResponse\"\x18\n" +
 	"\x16ConfirmRecoveryRequest\"\x19\n" +
-	"\x17ConfirmRecoveryResponse\")\n" +
+	"\x17ConfirmRecoveryResponse\"C\n" +
+	"\x13PutKeptChunkRequest\x12\x16\n" +
+	"\x06secret\x18\x01 \x01(\tR\x06secret\x12\x14\n" +
+	"\x05chunk\x18\x02 \x01(\fR\x05chunk\"\x16\n" +
+	"\x14PutKeptChunkResponse\")\n" +
+	"\x13GetKeptChunkRequest\x12\x12\n" +
+	"\x04hash\x18\x01 \x01(\tR\x04hash\",\n" +
+	"\x14GetKeptChunkResponse\x12\x14\n" +
+	"\x05chunk\x18\x01 \x01(\fR\x05chunk\"E\n" +
+	"\x13PutKeptFilesRequest\x12\x16\n" +
+	"\x06secret\x18\x01 \x01(\tR\x06secret\x12\x16\n" +
+	"\x06record\x18\x02 \x01(\fR\x06record\"\x16\n" +
+	"\x14PutKeptFilesResponse\"\x15\n" +
+	"\x13GetKeptFilesRequest\".\n" +
+	"\x14GetKeptFilesResponse\x12\x16\n" +
+	"\x06record\x18\x01 \x01(\fR\x06record\"?\n" +
 	"\x0fHandOverRequest\x12\x16\n" +
-	"\x06cancel\x18\x01 \x01(\bR\x06cancel\"\x12\n" +
+	"\x06cancel\x18\x01 \x01(\bR\x06cancel\x12\x14\n" +
+	"\x05force\x18\x02 \x01(\bR\x05force\"\x12\n" +
 	"\x10HandOverResponse\"H\n" +
 	"\x14OrderFailoverRequest\x120\n" +
 	"\x05order\x18\x01 \x01(\v2\x1a.everpage.v1.FailoverOrderR\x05order\"\x17\n" +
-	"\x15OrderFailoverResponse\"\xf8\x01\n" +
+	"\x15OrderFailoverResponse\"\xd3\x02\n" +
 	"\rPrimaryStatus\x12,\n" +
 	"\x04view\x18\x01 \x01(\v2\x18.everpage.v1.PrimaryViewR\x04view\x12\x18\n" +
 	"\asetting\x18\x02 \x01(\tR\asetting\x12%\n" +
 	"\x0equorum_changes\x18\x03 \x01(\bR\rquorumChanges\x12)\n" +
 	"\x04last\x18\x04 \x01(\v2\x15.everpage.v1.FailoverR\x04last\x12\x1b\n" +
 	"\tsends_wal\x18\x05 \x01(\bR\bsendsWal\x120\n" +
-	"\x14overridden_wal_level\x18\x06 \x01(\tR\x12overriddenWalLevel\"c\n" +
+	"\x14overridden_wal_level\x18\x06 \x01(\tR\x12overriddenWalLevel\x12-\n" +
+	"\anotices\x18\a \x03(\v2\x13.everpage.v1.NoticeR\anotices\x12*\n" +
+	"\x05holds\x18\b \x03(\v2\x14.everpage.v1.WalHoldR\x05holds\"0\n" +
+	"\x06Notice\x12\x12\n" +
+	"\x04path\x18\x01 \x01(\tR\x04path\x12\x12\n" +
+	"\x04text\x18\x02 \x01(\tR\x04text\"/\n" +
+	"\aWalHold\x12\x12\n" +
+	"\x04slot\x18\x01 \x01(\tR\x04slot\x12\x10\n" +
+	"\x03lsn\x18\x02 \x01(\x04R\x03lsn\"c\n" +
 	"\bFailover\x12\x12\n" +
 	"\x04from\x18\x01 \x01(\tR\x04from\x12\x0e\n" +
 	"\x02to\x18\x02 \x01(\tR\x02to\x12\x19\n" +
@@ -1558,7 +2074,7 @@ func file_everpage_v1_primary_proto_rawDescGZIP() []byte {
 }
 
 var file_everpage_v1_primary_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_everpage_v1_primary_proto_msgTypes = make([]protoimpl.MessageInfo, 22)
+var file_everpage_v1_primary_proto_msgTypes = make([]protoimpl.MessageInfo, 32)
 var file_everpage_v1_primary_proto_goTypes = []any{
 	(WatchPrimaryRequest_Purpose)(0),  // 0: everpage.v1.WatchPrimaryRequest.Purpose
 	(PrimaryView_Phase)(0),            // 1: everpage.v1.PrimaryView.Phase
@@ -1577,14 +2093,24 @@ var file_everpage_v1_primary_proto_goTypes = []any{
 	(*AttachHolderResponse)(nil),      // 14: everpage.v1.AttachHolderResponse
 	(*ConfirmRecoveryRequest)(nil),    // 15: everpage.v1.ConfirmRecoveryRequest
 	(*ConfirmRecoveryResponse)(nil),   // 16: everpage.v1.ConfirmRecoveryResponse
-	(*HandOverRequest)(nil),           // 17: everpage.v1.HandOverRequest
-	(*HandOverResponse)(nil),          // 18: everpage.v1.HandOverResponse
-	(*OrderFailoverRequest)(nil),      // 19: everpage.v1.OrderFailoverRequest
-	(*OrderFailoverResponse)(nil),     // 20: everpage.v1.OrderFailoverResponse
-	(*PrimaryStatus)(nil),             // 21: everpage.v1.PrimaryStatus
-	(*Failover)(nil),                  // 22: everpage.v1.Failover
-	(*MakePrimaryTokenRequest)(nil),   // 23: everpage.v1.MakePrimaryTokenRequest
-	(*RedeemPrimaryTokenRequest)(nil), // 24: everpage.v1.RedeemPrimaryTokenRequest
+	(*PutKeptChunkRequest)(nil),       // 17: everpage.v1.PutKeptChunkRequest
+	(*PutKeptChunkResponse)(nil),      // 18: everpage.v1.PutKeptChunkResponse
+	(*GetKeptChunkRequest)(nil),       // 19: everpage.v1.GetKeptChunkRequest
+	(*GetKeptChunkResponse)(nil),      // 20: everpage.v1.GetKeptChunkResponse
+	(*PutKeptFilesRequest)(nil),       // 21: everpage.v1.PutKeptFilesRequest
+	(*PutKeptFilesResponse)(nil),      // 22: everpage.v1.PutKeptFilesResponse
+	(*GetKeptFilesRequest)(nil),       // 23: everpage.v1.GetKeptFilesRequest
+	(*GetKeptFilesResponse)(nil),      // 24: everpage.v1.GetKeptFilesResponse
+	(*HandOverRequest)(nil),           // 25: everpage.v1.HandOverRequest
+	(*HandOverResponse)(nil),          // 26: everpage.v1.HandOverResponse
+	(*OrderFailoverRequest)(nil),      // 27: everpage.v1.OrderFailoverRequest
+	(*OrderFailoverResponse)(nil),     // 28: everpage.v1.OrderFailoverResponse
+	(*PrimaryStatus)(nil),             // 29: everpage.v1.PrimaryStatus
+	(*Notice)(nil),                    // 30: everpage.v1.Notice
+	(*WalHold)(nil),                   // 31: everpage.v1.WalHold
+	(*Failover)(nil),                  // 32: everpage.v1.Failover
+	(*MakePrimaryTokenRequest)(nil),   // 33: everpage.v1.MakePrimaryTokenRequest
+	(*RedeemPrimaryTokenRequest)(nil), // 34: everpage.v1.RedeemPrimaryTokenRequest
 }
 var file_everpage_v1_primary_proto_depIdxs = []int32{
 	3,  // 0: everpage.v1.LockClaim.copy:type_name -> everpage.v1.PrimaryCopy
@@ -1601,12 +2127,14 @@ var file_everpage_v1_primary_proto_depIdxs = []int32{
 	2,  // 11: everpage.v1.HoldLockResponse.standing:type_name -> everpage.v1.HoldLockResponse.Standing
 	8,  // 12: everpage.v1.OrderFailoverRequest.order:type_name -> everpage.v1.FailoverOrder
 	7,  // 13: everpage.v1.PrimaryStatus.view:type_name -> everpage.v1.PrimaryView
-	22, // 14: everpage.v1.PrimaryStatus.last:type_name -> everpage.v1.Failover
-	15, // [15:15] is the sub-list for method output_type
-	15, // [15:15] is the sub-list for method input_type
-	15, // [15:15] is the sub-list for extension type_name
-	15, // [15:15] is the sub-list for extension extendee
-	0,  // [0:15] is the sub-list for field type_name
+	32, // 14: everpage.v1.PrimaryStatus.last:type_name -> everpage.v1.Failover
+	30, // 15: everpage.v1.PrimaryStatus.notices:type_name -> everpage.v1.Notice
+	31, // 16: everpage.v1.PrimaryStatus.holds:type_name -> everpage.v1.WalHold
+	17, // [17:17] is the sub-list for method output_type
+	17, // [17:17] is the sub-list for method input_type
+	17, // [17:17] is the sub-list for extension type_name
+	17, // [17:17] is the sub-list for extension extendee
+	0,  // [0:17] is the sub-list for field type_name
 }
 
 func init() { file_everpage_v1_primary_proto_init() }
@@ -1620,7 +2148,7 @@ func file_everpage_v1_primary_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_everpage_v1_primary_proto_rawDesc), len(file_everpage_v1_primary_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   22,
+			NumMessages:   32,
 			NumExtensions: 0,
 			NumServices:   0,
 		},
