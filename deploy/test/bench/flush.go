@@ -34,6 +34,8 @@ type network struct {
 	wrapper            []string // runs a command on the primary's machine
 }
 
+var loopback = network{name: "on loopback", nodesHost: "127.0.0.1", ownHost: "127.0.0.1"}
+
 func (b *bench) flush(ctx context.Context) (err error) {
 	dir := filepath.Join(b.work, "flush")
 	defer func() { err = errors.Join(err, os.RemoveAll(dir)) }()
@@ -42,8 +44,7 @@ func (b *bench) flush(ctx context.Context) (err error) {
 		return err
 	}
 	if b.wants("loopback") {
-		near := network{name: "on loopback", nodesHost: "127.0.0.1", ownHost: "127.0.0.1"}
-		if err := b.compareFlushes(ctx, filepath.Join(dir, "loopback"), baseline, near); err != nil {
+		if err := b.compareFlushes(ctx, filepath.Join(dir, "loopback"), baseline, loopback); err != nil {
 			return err
 		}
 	}
@@ -109,19 +110,29 @@ func (b *bench) compareFlushes(ctx context.Context, dir, baseline string, net ne
 
 // flushSide is the primary and the nodes of one release.
 type flushSide struct {
-	*bench
-	network
+	inserter
+	network network
+	options []string // of postgres
 	cluster *servedCluster
 	primary *primarytest.Copy
-	pgBin   string
 }
+
+// inserter runs the clients of one server.
+type inserter struct {
+	*bench
+	pgBin   string
+	url     string
+	wrapper []string // runs a command on the server's machine
+}
+
+const createRows = "create table rows (id int, pad text)"
 
 func (s *flushSide) start(ctx context.Context, binary, dir string) (err error) {
 	s.pgBin, err = pgtest.Fetch(ctx, int(pgtest.DefaultMajor))
 	if err != nil {
 		return err
 	}
-	s.cluster, err = s.serveClusterOf(ctx, nodetest.Config{Binary: binary, Host: s.nodesHost}, filepath.Join(dir, "nodes"), 3)
+	s.cluster, err = s.serveClusterOf(ctx, nodetest.Config{Binary: binary, Host: s.network.nodesHost}, filepath.Join(dir, "nodes"), 3)
 	if err != nil {
 		return err
 	}
@@ -133,22 +144,24 @@ func (s *flushSide) start(ctx context.Context, binary, dir string) (err error) {
 	if err := os.WriteFile(tokenFile, token, 0o600); err != nil {
 		return err
 	}
-	address, err := freeAddress(s.ownHost)
+	address, err := freeAddress(s.network.ownHost)
 	if err != nil {
 		return err
 	}
 	s.primary, err = primarytest.New(primarytest.Config{
-		Binary: binary, Dir: filepath.Join(dir, "primary"), Address: address, Wrapper: s.wrapper,
+		Binary: binary, Dir: filepath.Join(dir, "primary"), Address: address, Wrapper: s.network.wrapper, Options: s.options,
 		Args: []string{"--server", s.cluster.addresses(), "--token-file", tokenFile, "--disk", "4GB", "--pg-bin", s.pgBin},
 	})
 	if err != nil {
 		return err
 	}
+	s.url = primarytest.URL(s.primary)
+	s.wrapper = s.network.wrapper
 	if err := s.primary.Start(s.primary.CreateArgs()...); err != nil {
 		return err
 	}
 	err = repeatUntil(ctx, func(ctx context.Context) error {
-		_, err := s.client(ctx, "", "psql", "-X", "-c", "create table rows (id int, pad text)")
+		_, err := s.client(ctx, "", "psql", "-X", "-c", createRows)
 		return err
 	})
 	if err != nil {
@@ -158,9 +171,9 @@ func (s *flushSide) start(ctx context.Context, binary, dir string) (err error) {
 	return err
 }
 
-// client runs one of PostgreSQL's programs on the primary's machine.
-func (s *flushSide) client(ctx context.Context, input, program string, args ...string) (string, error) {
-	line := slices.Concat(s.wrapper, []string{filepath.Join(s.pgBin, program)}, args, []string{primarytest.URL(s.primary)})
+// client runs one of PostgreSQL's programs on the server's machine.
+func (s inserter) client(ctx context.Context, input, program string, args ...string) (string, error) {
+	line := slices.Concat(s.wrapper, []string{filepath.Join(s.pgBin, program)}, args, []string{s.url})
 	cmd := exec.CommandContext(ctx, line[0], line[1:]...)
 	cmd.Stdin = strings.NewReader(input)
 	out, err := cmd.CombinedOutput()
@@ -171,7 +184,7 @@ func (s *flushSide) client(ctx context.Context, input, program string, args ...s
 }
 
 // insert returns the commits a second.
-func (s *flushSide) insert(ctx context.Context, clients int) (float64, error) {
+func (s inserter) insert(ctx context.Context, clients int) (float64, error) {
 	out, err := s.client(ctx, "insert into rows values (:client_id, repeat('x', 100))", "pgbench", "-n", "-M", "prepared", "-f", "-",
 		"-c", strconv.Itoa(clients), "-T", strconv.Itoa(s.readSeconds))
 	if err != nil {

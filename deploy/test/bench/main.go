@@ -91,6 +91,7 @@ var parts = []part{
 	{name: "replica", title: "A small replica", run: (*bench).replica},
 	{name: "primary", title: "A primary on a small disk", run: (*bench).smallPrimary},
 	{name: "flush", title: "Commits of a primary on the nodes", run: (*bench).flush},
+	{name: "slots", title: "Logical slots of a primary on the nodes", run: (*bench).slots},
 	{name: "failover", title: "Failover", run: (*bench).failover},
 	{name: "reader", title: "A reader of a small primary", run: (*bench).reader},
 	{name: "moves", title: "A hundred moves", run: (*bench).moves},
@@ -148,7 +149,7 @@ func run(ctx context.Context) (err error) {
 	isQuick := flag.Bool("quick", false, "use small sizes and 3 runs, which takes minutes instead of hours")
 	runs := flag.Int("runs", 0, "number of repetitions of each measurement (default 5, 3 with -quick)")
 	only := flag.String("only", "", "comma-separated parts: cost, wide, growth, ingest (small and images), node, pages, spread, latency, rereplicate, "+
-		"sources, clones, mounts, replica, primary, flush, failover, reader, moves, miss, rows, deleted, job, nofuse, import, store, branches, scale, files, outgrow, large (default: all but growth, scale, files, outgrow and large)")
+		"sources, clones, mounts, replica, primary, flush, slots, failover, reader, moves, miss, rows, deleted, job, nofuse, import, store, branches, scale, files, outgrow, large (default: all but growth, scale, files, outgrow and large)")
 	binary := flag.String("binary", "", "everpage binary to measure (default: build this checkout)")
 	share := flag.Float64("share", 0, "`fraction` of the full size and duration of the parts cost, wide, growth, pages, spread, latency, primary, reader, moves, miss, nofuse, import, store and files (default 1, 0.1 with -quick)")
 	profiles := flag.String("profiles", "", "`directory` for CPU profiles of the node in those parts, named PART-STEP-*.pprof")

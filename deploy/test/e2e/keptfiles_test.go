@@ -134,6 +134,30 @@ func TestLogicalSlotLagsThroughFailovers_Slow(t *testing.T) {
 	wantText(t, m.acknowledge("dropped these replication slots"), "cdc")
 }
 
+// No mount runs meanwhile that could send them again.
+func TestNewNodeGetsTheKeptFiles_Slow(t *testing.T) {
+	t.Parallel()
+	m := newManaged(t, 1)
+	first := m.create()
+	m.asServer(first, makeKey+"\n"+makeFiles)
+	files := m.asServer(first, listFiles)
+	noError(t, first.Stop())
+
+	old := m.nodes[0]
+	added := newNode(t, append(m.args, "--node", "node2", "--join", old.Address())...)
+	eventually(t, "the new node has the chunks", func() (bool, string) {
+		chunks, _ := filepath.Glob(filepath.Join(added.Data(), "kept", "*")) // the pattern is valid
+		return len(chunks) >= 4, fmt.Sprint(chunks)                          // three of them for the configuration
+	})
+	noError(t, os.RemoveAll(filepath.Join(old.Data(), "kept")))
+	second := m.newCopy()
+	noError(t, second.Start())
+	m.awaitHolder(second)
+	if got := m.asServer(second, listFiles); got != files {
+		t.Errorf("the successor has:\n%s\nits predecessor had:\n%s", got, files)
+	}
+}
+
 func TestInvalidConfigurationStopsNoDatabase_Slow(t *testing.T) {
 	t.Parallel()
 	m := newManaged(t, 1)

@@ -48,6 +48,25 @@ func TestWhatHoldsTheHorizon(t *testing.T) {
 	}
 }
 
+func TestSlotsAndTheArchiverHoldTheirWAL(t *testing.T) {
+	r, s, _ := restoredHistory(t)
+	const segment = 1 << 20
+	s.Follow.Sender = "directory"
+	s.Follow.WALSegmentSize = segment
+	for want, kept := range map[pg.LSN]command.KeptFiles{
+		9 * segment: {Slots: []command.KeptSlot{{Name: "unused"}}},
+		5 * segment: {Slots: []command.KeptSlot{{Restart: 7 * segment}, {Restart: 5*segment + 100}}, Unarchived: 6 * segment},
+		4 * segment: {Slots: []command.KeptSlot{{Restart: 7 * segment}}, Unarchived: 4 * segment},
+	} {
+		s.Primary.Kept.KeptFiles = kept
+		target := Target{Branch: s.Main, LSN: 9 * segment}
+		r.hold(&target, s, *s.Branch(0), nil, nil)
+		if target.LSN != want {
+			t.Errorf("held at %s by %q, want %s", target.LSN, target.HeldBy, want)
+		}
+	}
+}
+
 // A clock that jumps ahead must not take history away.
 func TestRetentionCountsFromTheNewestCommit(t *testing.T) {
 	r, s, newest := restoredHistory(t)
