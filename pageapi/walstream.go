@@ -112,7 +112,9 @@ const lineFresh = time.Second
 
 // FollowWAL passes fn the WAL of a timeline from at onward as it arrives, until ctx is done or the timeline ends. In
 // the latter case it returns the switch point and the next timeline.
-func (c *Client) FollowWAL(ctx context.Context, tli pg.TimelineID, at pg.LSN, fn func(at pg.LSN, piece []byte) error) (left pg.LSN, next pg.TimelineID, err error) {
+func (c *Client) FollowWAL(
+	ctx context.Context, tli pg.TimelineID, at pg.LSN, fn func(at pg.LSN, piece []byte) error,
+) (left pg.LSN, next pg.TimelineID, err error) {
 	line, err := c.Line(ctx, Position{})
 	if err != nil {
 		return 0, 0, err
@@ -144,7 +146,7 @@ func (c *Client) FollowWAL(ctx context.Context, tli pg.TimelineID, at pg.LSN, fn
 		}
 		// A line that was read at the fork has the new branch, but still the old timeline. So it is read again
 		// whenever the cluster has moved on, not only when the branch changes.
-		if now, err := c.newest(ctx, 0); err == nil && (now.Branch != line.Branch || now.LSN != line.End && time.Since(read) > lineFresh) {
+		if now, err := c.newest(ctx, 0); err == nil && (now.Branch != line.Branch || (now.LSN != line.End && time.Since(read) > lineFresh)) {
 			if newer, err := c.Line(ctx, now); err == nil { // else the next round tries again
 				if newer.Control.SystemID != line.Control.SystemID {
 					return 0, 0, Errorf(NotFound, "the cluster is now attached to another database system (%d)", newer.Control.SystemID)

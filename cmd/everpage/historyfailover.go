@@ -83,7 +83,7 @@ func refuseUnlogged(ctx context.Context, client *pageapi.Client) error {
 func newHistoryResume(g *globals) *cobra.Command {
 	return &cobra.Command{
 		Use:   "resume",
-		Short: `Let "everpage primary" continue after a recovery, without the machines that are lost`,
+		Short: `Continue after a recovery without the machines that are lost`,
 		Long: `Stop waiting for the machines of "everpage primary" that have not reported since the nodes were
 recovered from the object store. "everpage doctor" names them.
 

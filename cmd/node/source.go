@@ -77,7 +77,8 @@ func (n *node) openSource(id string, backend *objectstore.Backend) (_ *source, e
 	state := c.State()
 	s := &source{node: n, name: state.SourceName(), dir: n.sourceDir(state.Source), log: n.sourceLog(state.Source), cluster: c, backend: backend}
 	s.peers, s.redoers.state = n.peers.For(s.name), c.State
-	if s.duties = &n.duties; id != "" {
+	s.duties = &n.duties
+	if id != "" {
 		s.duties = &duty.Board{Log: s.log, Speedup: n.duties.Speedup}
 	}
 	s.kept = &keptstore.Store{Dir: s.path(keptDir), Cluster: c, Secrets: n.keys, Peers: s.peers}

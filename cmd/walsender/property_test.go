@@ -286,7 +286,7 @@ func TestFlushSendsEveryCompleteRecordOrFails(t *testing.T) {
 
 func TestFaultyFlushesAreCaught(t *testing.T) {
 	for name, faulty := range map[string]flusher{
-		"it returns once one node has the WAL": func(_ context.Context, log *live.Log, sender *Sender, segment uint64) error {
+		"it returns once one node has the WAL": func(ctx context.Context, log *live.Log, sender *Sender, segment uint64) error {
 			end, err := log.Flush(segment)
 			for sender.Offer(end); err == nil && !sender.IsDelivered(); {
 				_ = retry.Sleep(ctx, 100*time.Microsecond) // the loop asks again

@@ -304,7 +304,6 @@ func (p *Plan) durability() {
 	p.add(n)
 }
 
-
 // standbysWithoutImages: whether a physical standby streams WAL with which it cannot repair a torn page. Nodes and the tools
 // that only copy WAL replay none.
 func (p *Plan) standbysWithoutImages(ctx context.Context, sql *Conn) error {

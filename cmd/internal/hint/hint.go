@@ -35,7 +35,7 @@ func TakesSource(path string) bool {
 // "everpage branch create" is suggested with its parent.
 var suggestion = func() *regexp.Regexp {
 	commands := slices.DeleteFunc(slices.Clone(sourceCommands), func(c string) bool { return c == "sql" || c == "primary" || c == "branch create" })
-	const subcommands = "add|drop|end-lease|fail-over|find|get|give-back|hand-over|history|list|move|now|rm|set|show|size|undrop"
+	const subcommands = "add|drop|end-lease|fail-over|find|get|give-back|hand-over|history|list|move|now|resume|rm|set|show|size|undrop"
 	return regexp.MustCompile(`\beverpage (?:` + strings.Join(commands, "|") + `)\b(?: (?:` + subcommands + `)\b)?`)
 }()
 

@@ -59,7 +59,9 @@ func TestFilesReturnByteForByte(t *testing.T) {
 		t.Fatal(err)
 	}
 	chunks, record := Split(Configuration, pack)
-	get := func(_ context.Context, hash string) ([]byte, error) { return chunks[slices.Index(record.Chunks, hash)], nil }
+	get := func(_ context.Context, hash string) ([]byte, error) {
+		return chunks[slices.Index(record.Chunks, hash)], nil
+	}
 	joined, err := Join(t.Context(), record, get)
 	if err != nil {
 		t.Fatal(err)

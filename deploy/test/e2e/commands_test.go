@@ -243,6 +243,7 @@ func (u *tour) histories() {
 	u.run("history hand-over", "next clean shutdown")
 	u.run("history fail-over --cancel", "no failover is ordered")
 	u.run("history hand-over --cancel", "will not take over")
+	u.run("history resume", "wait for no other machine")
 	u.run("cert token db", "")
 	u.ran = append(u.ran, "primary") // in TestPrimaryFailsOver
 	u.run("detach", "dropped slot")
