@@ -283,10 +283,13 @@ func TestPromiseWithEmptyHBA_Slow(t *testing.T) {
 	t.Parallel()
 	m := newManaged(t, 1)
 	holder := m.create()
+	admitting := textOfFile(t, filepath.Join(holder.Home(), "data", "pg_hba.conf"))
 	load := m.startHeldLoad()
 	m.writeHBA(holder, "")
 	m.awaitLog(holder, "contains no entries")
-	load.failOverInOutage(holder)
+	successor := load.failOverInOutage(holder)
+	m.awaitLog(successor, "ready to accept connections")
+	m.writeHBA(successor, admitting)
 	m.wantLedger()
 }
 
