@@ -2,6 +2,7 @@ package pageapi
 
 import (
 	"context"
+	"errors"
 	"time"
 
 	"google.golang.org/grpc"
@@ -46,6 +47,24 @@ func (c *Client) HoldLock(ctx context.Context, req *pb.HoldLockRequest) (*pb.Hol
 func (c *Client) ReleaseLock(ctx context.Context, req *pb.ReleaseLockRequest) error {
 	_, err := onAnyNode(ctx, c, lockPatience, pb.AdminServiceClient.ReleaseLock, req)
 	return err
+}
+
+// ErrNoCertificates indicates that the cluster runs without certificates.
+var ErrNoCertificates = errors.New("the cluster has no certificates")
+
+// IssueServerCertificate returns a certificate for the primary's server.
+func (c *Client) IssueServerCertificate(ctx context.Context, req *pb.IssueEndpointCertificateRequest) (*pb.IssueCertificateResponse, error) {
+	resp, err := onAnyNode(ctx, c, lockPatience, pb.AdminServiceClient.IssueServerCertificate, req)
+	if err == nil && len(resp.Certificate) == 0 {
+		return nil, ErrNoCertificates
+	}
+	return resp, err
+}
+
+// ListAuthorities returns the cluster's trusted certificate authorities, in DER.
+func (c *Client) ListAuthorities(ctx context.Context) ([][]byte, error) {
+	resp, err := onAnyNode(ctx, c, lockPatience, pb.AdminServiceClient.ListAuthorities, &pb.ListAuthoritiesRequest{})
+	return resp.GetAuthorities(), err
 }
 
 // onAnyNode makes a call that may be carried out several times.

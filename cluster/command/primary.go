@@ -38,10 +38,12 @@ type Primary struct {
 
 	Seeds    []uint64 `json:",omitempty"` // the system identifiers of the attempts to create the database
 	HandOver HandOver `json:",omitzero"`
-	Order    Order    `json:",omitzero"`
-	Pending  Failover `json:",omitzero"` // goes with a pending take-over that is unattended
-	Last     Failover `json:",omitzero"`
-	Server   string   `json:",omitempty"` // PrimaryCopy.Name of the last holder whose server the nodes have followed
+	// Suspended keeps other machines than that of Server from taking over without an order.
+	Suspended bool     `json:",omitempty"`
+	Order     Order    `json:",omitzero"`
+	Pending   Failover `json:",omitzero"` // goes with a pending take-over that is unattended
+	Last      Failover `json:",omitzero"`
+	Server    string   `json:",omitempty"` // PrimaryCopy.Name of the last holder whose server the nodes have followed
 }
 
 // PrimaryCopy describes a copy.
@@ -112,6 +114,8 @@ type HandOver struct {
 type Order struct {
 	ID    string // random; empty: there is none
 	Force bool   `json:",omitempty"` // it accepts the loss of commits
+	// To is the PrimaryCopy.Name of the wanted successor, if any. It requires fsm.SenderFormat.
+	To string `json:",omitempty"`
 	// DiscardUnlogged accepts the loss of unlogged rows. It requires fsm.SenderFormat.
 	DiscardUnlogged bool     `json:",omitempty"`
 	Target          Position `json:",omitzero"` // implies Force; zero: the end of the WAL
@@ -188,6 +192,10 @@ type SetOrder struct {
 	Epoch uint64 // TakeOvers.Epoch when it was given, so that a repeated proposal does not repeat the take-over
 }
 
+// SuspendFailover sets Primary.Suspended. It requires fsm.SenderFormat.
+type SuspendFailover struct{ Suspended bool }
+
+func (*SuspendFailover) kind() Kind    { return kindSuspendFailover }
 func (*ReleaseDirectories) kind() Kind { return kindReleaseDirectories }
 func (*HoldLock) kind() Kind           { return kindHoldLock }
 func (*ReleaseLock) kind() Kind        { return kindReleaseLock }

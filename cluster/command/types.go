@@ -104,6 +104,7 @@ const (
 	kindConfirmRecovery
 	kindAdvanceRecovery
 	kindPutKeptFiles
+	kindSuspendFailover
 )
 
 // known are all commands, once each.
@@ -121,7 +122,7 @@ var known = []Command{
 	&StartRefresh{}, &FinishRefresh{}, &FailRefresh{}, &SetStoreMark{}, &RecordCopy{}, &AcceptBranchLoss{},
 	&BeginTakeOver{}, &RevokeTakeOver{}, &RecoverTakeOvers{},
 	&HoldLock{}, &ReleaseLock{}, &PutSpare{}, &ChangeQuorum{}, &SettleQuorum{}, &SetHandOver{}, &SetOrder{},
-	&ReleaseDirectories{}, &RecoverPrimary{}, &ReportMachine{}, &ConfirmRecovery{}, &AdvanceRecovery{}, &PutKeptFiles{},
+	&ReleaseDirectories{}, &RecoverPrimary{}, &ReportMachine{}, &ConfirmRecovery{}, &AdvanceRecovery{}, &PutKeptFiles{}, &SuspendFailover{},
 }
 
 // types are the known commands by kind.
@@ -290,6 +291,8 @@ type Certificate struct {
 	// fsm.SourcesFormat.
 	Sources string `json:",omitempty"`
 	Quota   int    `json:",omitempty"` // of a developer's branches
+	// Authority is the fingerprint of the newest one that a token trusts. It requires fsm.SenderFormat.
+	Authority string `json:",omitempty"`
 }
 
 // RevokeCertificate revokes the certificate with a serial, or all with a name.

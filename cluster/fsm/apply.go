@@ -128,6 +128,8 @@ func (s *State) apply(c command.Command) (any, error) {
 		return nil, confirmRecovery(s)
 	case *command.AdvanceRecovery:
 		return nil, advanceRecovery(s, c)
+	case *command.SuspendFailover:
+		return nil, suspendFailover(s, c)
 	case *command.PutKeptFiles:
 		return nil, putKeptFiles(s, c)
 	case *command.DropBranches:

@@ -282,6 +282,7 @@ func (s *State) completeFailover(t command.TakeOver) {
 		s.followSender(t.ID, before.Lock.Address)
 		s.Primary.QuorumEpoch = s.Index
 	}
+	s.Primary.Suspended = before.Suspended
 	s.Primary.Lock = before.Lock
 	s.Primary.Server = before.Lock.Name
 	s.Primary.Quorum = before.Pending.Quorum
@@ -365,5 +366,13 @@ func setOrder(s *State, c *command.SetOrder) error {
 		s.revokeUnattended()
 	}
 	s.Primary.Order = c.Order
+	return nil
+}
+
+func suspendFailover(s *State, c *command.SuspendFailover) error {
+	if c.Suspended && s.Follow.Sender == "" {
+		return refuse(`"everpage primary" of release 0.9 or later does not run the primary`)
+	}
+	s.Primary.Suspended = c.Suspended
 	return nil
 }

@@ -37,14 +37,18 @@ func CheckEndpointHost(host string) error {
 // IssueEndpoint signs the server certificate of an SQL endpoint. Like those of nodes, it comes from the oldest trusted
 // authority, which all clients know.
 func (s *Secrets) IssueEndpoint(hosts []string, public crypto.PublicKey, now time.Time) (*x509.Certificate, error) {
+	return s.issueForHosts("SQL endpoint", endpointLife, hosts, public, now)
+}
+
+func (s *Secrets) issueForHosts(name string, life time.Duration, hosts []string, public crypto.PublicKey, now time.Time) (*x509.Certificate, error) {
 	if len(hosts) == 0 || len(hosts) > MaxEndpointHosts {
-		return nil, fmt.Errorf("an SQL endpoint's certificate must name 1 to %d hosts", MaxEndpointHosts)
+		return nil, fmt.Errorf("the certificate of the %s must name 1 to %d hosts", name, MaxEndpointHosts)
 	}
 	template := &x509.Certificate{
 		SerialNumber: serial(),
-		Subject:      pkix.Name{Organization: []string{organisation}, OrganizationalUnit: []string{endpointUnit}, CommonName: "SQL endpoint"},
+		Subject:      pkix.Name{Organization: []string{organisation}, OrganizationalUnit: []string{endpointUnit}, CommonName: name},
 		NotBefore:    now.Add(-skew),
-		NotAfter:     now.Add(endpointLife),
+		NotAfter:     now.Add(life),
 		KeyUsage:     x509.KeyUsageDigitalSignature,
 		ExtKeyUsage:  []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth},
 	}

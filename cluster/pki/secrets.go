@@ -11,7 +11,7 @@ import (
 	"encoding/hex"
 	"encoding/json"
 	"errors"
-	"fmt"
+	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -195,6 +195,7 @@ func sealer(secret []byte) (aead cipher.AEAD, mac []byte, err error) {
 type Token struct {
 	Secret    string // 32 hexadecimal digits
 	Authority string // fingerprint
+	Next      string // that of the authority which is replacing it, or empty
 }
 
 // NewToken creates a token for a cluster with these secrets.
@@ -202,8 +203,34 @@ func (s *Secrets) NewToken(now time.Time) Token {
 	return Token{Secret: hex.EncodeToString(random(16)), Authority: Fingerprint(s.ofNodes(now).Certificate)}
 }
 
+// NewLastingToken is NewToken for one that must outlast a rotation in progress. It then names the new authority too.
+func (s *Secrets) NewLastingToken(now time.Time) Token {
+	t := s.NewToken(now)
+	if newest := Fingerprint(s.Authorities[0].Certificate); newest != t.Authority {
+		t.Next = newest
+	}
+	return t
+}
+
+// EndOfToken returns when a new machine can no longer use a token that expires at some time. authority is the fingerprint of the
+// newest one that it names, or empty if that was not recorded.
+func (s *Secrets) EndOfToken(authority string, expires time.Time) time.Time {
+	i := slices.IndexFunc(s.Authorities, func(a Authority) bool { return Fingerprint(a.Certificate) == authority })
+	if i < 0 { // the oldest, or one that has ended before that
+		i = len(s.Authorities) - 1
+	}
+	end := s.Authorities[i].Until
+	switch {
+	case authority != "" && Fingerprint(s.Authorities[i].Certificate) != authority:
+		return time.Unix(0, 0)
+	case end.IsZero() || expires.Before(end):
+		return expires
+	}
+	return end
+}
+
 // String returns the text form that ParseToken reads.
-func (t Token) String() string { return t.Secret + "." + t.Authority }
+func (t Token) String() string { return strings.TrimSuffix(t.Secret+"."+t.Authority+"."+t.Next, ".") }
 
 // Hash returns the hash under which the cluster stores the token.
 func (t Token) Hash() string { return HashToken(t.Secret) }
@@ -214,11 +241,13 @@ func HashToken(secret string) string {
 	return hex.EncodeToString(sum[:])
 }
 
+var tokenForm = regexp.MustCompile(`^([0-9a-f]{32})\.([0-9a-f]{64})(?:\.([0-9a-f]{64}))?$`)
+
 // ParseToken reads a token.
 func ParseToken(text string) (Token, error) {
-	secret, authority, ok := strings.Cut(strings.TrimSpace(string(disk.Text([]byte(text)))), ".")
-	if !ok || len(secret) != 32 || len(authority) != 64 || slices.ContainsFunc([]byte(secret+authority), func(c byte) bool { return !strings.ContainsRune("0123456789abcdef", rune(c)) }) {
-		return Token{}, fmt.Errorf("invalid token: copy the whole line that \"everpage node token\" printed")
+	parts := tokenForm.FindStringSubmatch(strings.TrimSpace(string(disk.Text([]byte(text)))))
+	if parts == nil {
+		return Token{}, errors.New(`invalid token: copy the whole line that "everpage node token" printed`)
 	}
-	return Token{secret, authority}, nil
+	return Token{Secret: parts[1], Authority: parts[2], Next: parts[3]}, nil
 }

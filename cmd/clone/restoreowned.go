@@ -95,3 +95,17 @@ func MissingLibraries(list, bin string) (missing []string, _ error) {
 
 // listElement matches an element of a setting that is a list. Quotes protect its commas.
 var listElement = regexp.MustCompile(`\s*"[^"]*"|[^,]+`)
+
+// KillMount kills the process that mounts a restore at a directory, which ends every request that waits for it.
+func (h Home) KillMount(dir string) {
+	p, _ := h.getProcesses(restoreName(dir)) // then it is not mounted
+	p.Mount.kill()
+}
+
+// CheckLength fails if the path of a home is too long for the socket of its supervisor.
+func (h Home) CheckLength() error {
+	if excess := len(h.control()) - (len(syscall.RawSockaddrUnix{}.Path) - 1); excess > 0 {
+		return fmt.Errorf("the path of the directory is %d bytes too long for a Unix socket below it", excess)
+	}
+	return nil
+}

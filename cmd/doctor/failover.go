@@ -52,6 +52,12 @@ func failover(r *Report) (list []Fault) {
 	}
 	const startCopy = `start "everpage primary", or read its log if it is running`
 	hasSpare := slices.ContainsFunc(view.Spares, func(spare *pb.PrimaryCopy) bool { return spare.Problem == "" })
+	if r.Status.Primary.Suspended {
+		list = append(list, Fault{
+			Fault: "failover is suspended, so no spare takes over by itself", Cause: "an administrator has suspended it",
+			Cure: "after the maintenance: everpage history fail-over --cancel", warning: view.Holder != nil,
+		})
+	}
 	if level := r.Status.Primary.OverriddenWalLevel; level != "" {
 		list = append(list, Fault{
 			Fault: "the server runs with wal_level = " + level + ", although its configuration says minimal",

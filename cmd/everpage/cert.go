@@ -131,6 +131,7 @@ func newRotateCA(g *globals) *cobra.Command {
 	keep := 30 * 24 * time.Hour
 	c := g.rotate("rotate-ca", "Replace the certificate authority", `Replace the cluster's certificate authority (CA). Certificates of the old CA remain trusted for
 --keep; issue new ones to your clients within that time. Nodes renew their own automatically.
+The tokens of "everpage primary" end with the old CA too: replace them by "everpage cert token".
 
 If the old CA's key was compromised, use --keep 0s. All client certificates then become invalid
 after ten minutes, during which the nodes obtain new ones. A node that is offline for that long
@@ -138,7 +139,12 @@ needs a token: remove the directory "keys" in its --data, and start it with --to
 	run := c.RunE
 	c.RunE = func(cmd *cobra.Command, args []string) error {
 		r.KeepSeconds = uint64(max(0, keep) / time.Second)
-		return run(cmd, args)
+		if err := run(cmd, args); err != nil {
+			return err
+		}
+		const reminder = `replace the clients' certificates and tokens before the old authority ends; "everpage cert list" shows them`
+		_, err := fmt.Fprintln(cmd.ErrOrStderr(), reminder)
+		return err
 	}
 	values.SpanVar(c.Flags(), &keep, "keep", "`duration` for which certificates of the old CA remain trusted")
 	return c

@@ -95,6 +95,9 @@ func (g *globals) complete(cmd *cobra.Command) error {
 	if v, ok := os.LookupEnv("EVERPAGE_CONFIG"); ok && !cmd.Flags().Changed("config") {
 		g.config = v
 	}
+	if g.config == "" {
+		g.config = g.primaryConfig(cmd)
+	}
 	var err error
 	if g.config, err = pathflag.Expand(g.config, cmd.ErrOrStderr()); err != nil {
 		return usageError{err}

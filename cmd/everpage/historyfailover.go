@@ -108,12 +108,14 @@ type failOver struct {
 	at              targetFlags
 	force, cancel   bool
 	discardUnlogged bool
+	suspend         bool
+	to              string
 }
 
 func newHistoryFailOver(g *globals) *cobra.Command {
 	f := &failOver{g: g}
 	c := &cobra.Command{
-		Use:   "fail-over [--force | --lsn L | --time T | --xid X | --name N]",
+		Use:   "fail-over [--to MACHINE] [--force | --lsn L | --time T | --xid X | --name N]",
 		Short: `Make "everpage primary" take over once, or go back to a target`,
 		Long: `Order one take-over of "everpage primary", and wait for it. The running server is shut down, and a
 spare or its own machine continues in a new directory.
@@ -122,14 +124,19 @@ spare or its own machine continues in a new directory.
 The old directory is deleted. With a recovery target, the database is set back to that point; later
 changes remain readable on the old lineage.
 
+With --suspend, nothing is ordered, and no spare takes over by itself until --cancel. The holder then
+also keeps a server that hangs, and still replaces one that has crashed.
+
 The order stays in force if this command is interrupted, until it is carried out or canceled.`,
 		Example: `  everpage history fail-over
+  everpage history fail-over --to db2
   everpage history fail-over --xid 4711 --before
   everpage history fail-over --cancel`,
 		Args: cobra.NoArgs,
 		RunE: g.connected(func(cmd *cobra.Command, _ []string, client *pageapi.Client) error {
-			if f.cancel && (f.force || f.at.HasPoint()) {
-				return usageError{errors.New("--cancel cannot be used with --force or a recovery target")}
+			isOrder := f.force || f.discardUnlogged || f.to != "" || f.at.HasPoint()
+			if (f.cancel || f.suspend) && (isOrder || f.cancel == f.suspend) {
+				return usageError{errors.New("--cancel and --suspend cannot be used with each other, with --to or --force, or with a recovery target")}
 			}
 			return f.run(cmd.Context(), cmd.OutOrStdout(), client)
 		}),
@@ -137,19 +144,27 @@ The order stays in force if this command is interrupted, until it is carried out
 	f.at.allFlags(c.Flags())
 	c.Flags().BoolVar(&f.force, "force", false, "take over although confirmed commits or pages may be lost")
 	c.Flags().BoolVar(&f.discardUnlogged, "discard-unlogged", false, "take over although the unlogged tables are too large to be passed on")
-	c.Flags().BoolVar(&f.cancel, "cancel", false, "withdraw an order that was not carried out")
-	commandLineOnly(c.Flags(), "force", "discard-unlogged", "cancel", "lsn", "time", "xid", "name", "before", "branch")
+	c.Flags().BoolVar(&f.cancel, "cancel", false, "withdraw an order that was not carried out, and end a suspension")
+	c.Flags().BoolVar(&f.suspend, "suspend", false, "keep the spares from taking over by themselves, as for maintenance")
+	c.Flags().StringVar(&f.to, "to", "", "`machine` of the spare that is to take over: its host name or address")
+	commandLineOnly(c.Flags(), "force", "discard-unlogged", "cancel", "suspend", "to", "lsn", "time", "xid", "name", "before", "branch")
 	return c
 }
 
 func (f *failOver) run(ctx context.Context, w io.Writer, client *pageapi.Client) error {
-	if f.cancel {
-		if err := f.send(ctx, client, nil); err != nil {
+	if f.suspend {
+		if err := f.send(ctx, client, &pb.OrderFailoverRequest{Suspend: true}); err != nil {
 			return err
 		}
-		return f.g.printf(w, map[string]bool{"canceled": true}, "no failover is ordered\n")
+		return f.g.printf(w, map[string]bool{"suspended": true}, "%s\n", f.g.hint(`no spare takes over until you run "everpage history fail-over --cancel"`))
 	}
-	order := &pb.FailoverOrder{Id: rand.Text(), Force: f.force, DiscardUnlogged: f.discardUnlogged}
+	if f.cancel {
+		if err := f.send(ctx, client, &pb.OrderFailoverRequest{}); err != nil {
+			return err
+		}
+		return f.g.printf(w, map[string]bool{"canceled": true}, "no failover is ordered or suspended\n")
+	}
+	order := &pb.FailoverOrder{Id: rand.Text(), Force: f.force, DiscardUnlogged: f.discardUnlogged, To: f.to}
 	asked, err := f.at.Parse()
 	if err != nil {
 		return err
@@ -166,7 +181,7 @@ func (f *failOver) run(ctx context.Context, w io.Writer, client *pageapi.Client)
 		defer release()
 		order.Branch, order.Lsn = point.Branch, uint64(point.LSN)
 	}
-	if err := f.send(ctx, client, order); err != nil {
+	if err := f.send(ctx, client, &pb.OrderFailoverRequest{Order: order}); err != nil {
 		return err
 	}
 	done, err := f.await(ctx, client, order.Id)
@@ -180,14 +195,14 @@ func (f *failOver) run(ctx context.Context, w io.Writer, client *pageapi.Client)
 	return f.g.printf(w, map[string]string{"holder": holder}, "the primary runs on %s\n", holder)
 }
 
-func (f *failOver) send(ctx context.Context, client *pageapi.Client, order *pb.FailoverOrder) error {
+func (f *failOver) send(ctx context.Context, client *pageapi.Client, req *pb.OrderFailoverRequest) error {
 	ctx, cancel := context.WithTimeout(ctx, f.g.timeout)
 	defer cancel()
 	admin, address, err := client.Admin(ctx)
 	if err != nil {
 		return err
 	}
-	_, err = admin.OrderFailover(ctx, &pb.OrderFailoverRequest{Order: order})
+	_, err = admin.OrderFailover(ctx, req)
 	return pageapi.CallError(address, err)
 }
 

@@ -6,10 +6,15 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
+	"net"
+	"net/http"
 	"os"
+	"os/signal"
 	"path/filepath"
+	"runtime/debug"
 	"strings"
 	"sync"
+	"syscall"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -34,6 +39,7 @@ type primaryCommand struct {
 	period    time.Duration
 	account   string
 	tokenFile string
+	http      string
 }
 
 func newPrimary(g *globals) *cobra.Command {
@@ -44,18 +50,19 @@ func newPrimary(g *globals) *cobra.Command {
 		Long: `Run a stock PostgreSQL primary whose pages are on the nodes, in the foreground. DIR is a cache that
 is kept within --disk (96MB or more), however large the database is; only temporary files, unlogged
 tables and WAL that slots retain can exceed that. The same command on another machine is a spare:
-it waits with an empty directory, and takes over when the primary stops or its machine falls
-silent. Each flush of the WAL waits for a majority of the nodes, so no confirmed commit is lost.
+it waits with an empty directory, and takes over when the primary stops, hangs or falls silent.
+Each flush of the WAL waits for a majority of the nodes, so no confirmed commit is lost.
 
 With --create, a source without a database gets an empty one. The role postgres gets the password of
 --password-file, or else a new one in DIR/password. An existing primary is succeeded only after
 "everpage history hand-over". The nodes need an object store.
 
-The command prints a URL with which clients find the primary. Options after -- go to postgres. It
-sets fsync, wal_sync_method and synchronous_standby_names itself. On SIGTERM it shuts the server
-down. A successor gets its configuration files, TLS keys and replication slots, and loses only what
-a restart on a disk would lose. While no majority of the nodes confirms this machine as the primary,
-its server is paused.
+The command prints a URL with which libpq finds the primary. With --http, a load balancer finds it
+by GET /primary. Options after -- go to postgres. The command sets fsync, wal_sync_method and
+synchronous_standby_names itself. SIGHUP reloads the server, and SIGTERM shuts it down. A successor
+gets its configuration files, TLS keys and replication slots, and loses only what a restart on a
+disk would lose. While no majority of the nodes confirms this machine as the primary, its server is
+paused.
 
 DIR must be empty or absent at first. DIR/data is the data directory; do not start or stop a server
 there yourself. As root, the command runs the server as postgres.`,
@@ -72,20 +79,26 @@ there yourself. As root, the command runs the server as postgres.`,
 			if err := p.check(args[0], args[1:]); err != nil {
 				return usageError{err}
 			}
-			return p.run(cmd.Context(), cmd.OutOrStdout(), cmd.ErrOrStderr())
+			err := p.run(cmd.Context(), cmd.OutOrStdout(), cmd.ErrOrStderr())
+			if errors.Is(err, primary.ErrOptions) {
+				return usageError{err}
+			}
+			return err
 		},
 	}
 	f := c.Flags()
 	values.SizeVar(f, &p.machine.Disk, "disk", "`size` that the data directory stays within")
 	f.StringVar(&p.machine.Address, "advertise", "", "`host:port` at which the clients reach this machine's server")
+	f.StringVar(&p.http, "http", "", "`host:port` for /primary, /readiness, /liveness and /metrics (default: none)")
+	f.StringSliceVar(&p.machine.HostNames, "alias", nil, "further `names` for the server's certificate, such as that of a load balancer")
 	f.BoolVar(&p.create, "create", false, "create an empty database if the source has none")
 	f.StringVar(&p.machine.PasswordFile, "password-file", "", "with --create: `file` with the password of the role postgres")
 	f.StringVar(&p.tokenFile, "token-file", "", "`file` with the line of \"everpage cert token\", in place of --tls-cert")
 	values.SpanVar(f, &p.period, "failover-after", "`duration` of silence after which a spare takes over from this machine")
 	f.StringVar(&p.machine.Bin, "pg-bin", "", "`directory` of PostgreSQL's executables (default: as installed; the newest for --create)")
 	f.StringVar(&p.account, "user", "", "`account` that runs the server, if root runs the command (default: postgres)")
-	// A node on the same machine has settings with the first two names.
-	commandLineOnly(f, "advertise", "token-file", "create", "disk", "password-file")
+	// A node on the same machine has settings with the first three names.
+	commandLineOnly(f, "advertise", "http", "token-file", "create", "disk", "password-file")
 	return c
 }
 
@@ -109,6 +122,14 @@ func (p *primaryCommand) check(dir string, options []string) (err error) {
 	if err != nil {
 		return fmt.Errorf("--advertise: %w", err)
 	}
+	for _, name := range c.HostNames {
+		if err := pki.CheckEndpointHost(name); err != nil {
+			return fmt.Errorf("--alias: %w", err)
+		}
+	}
+	advertised, _, _ := net.SplitHostPort(c.Address) // it is valid
+	own, _ := os.Hostname()                          // an empty one is omitted
+	c.HostNames = append(c.HostNames, advertised, own, "localhost")
 	if c.PasswordFile != "" {
 		if _, err := stream.ReadPassword(c.PasswordFile); err != nil {
 			return fmt.Errorf("--password-file: %w", err)
@@ -130,11 +151,23 @@ func (p *primaryCommand) run(ctx context.Context, stdout, stderr io.Writer) (err
 	g := p.g
 	g.others = nil
 	log := hint.Logger(slog.New(slog.NewTextHandler(stderr, nil)), g.source)
+	restartAfterPanic()
+	reload := make(chan os.Signal, 1)
+	signal.Notify(reload, syscall.SIGHUP)
+	monitor := new(primary.Monitor)
+	stopHTTP, err := serveMonitor(p.http, monitor)
+	if err != nil {
+		return err
+	}
+	defer stopHTTP()
 	m, err := p.openMachine(ctx, stderr, log)
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, m.Close(context.WithoutCancel(ctx))) }()
+	if err := g.writeClientFile(m.Dir); err != nil { // the disk may be full of a directory that is about to be replaced
+		log.Warn("could not record the nodes for status and doctor", "error", err)
+	}
 	notifyReady()
 
 	if p.tokenFile != "" {
@@ -155,8 +188,30 @@ func (p *primaryCommand) run(ctx context.Context, stdout, stderr io.Writer) (err
 	host, _ := os.Hostname() // for display only
 	return primary.Run(ctx, primary.Options{
 		Name: host + ":" + m.Dir, Address: m.Address, Period: p.period, Create: p.create, Connect: g.client, Machine: m, Log: log,
+		Reload: reload, Monitor: monitor,
 		Announce: func(a primary.Announcement) { _ = g.printf(stdout, a, "%s: %s\n", a.Role, a.URL) }, // the database matters more than its output
 	})
+}
+
+// restartAfterPanic makes a panic end the process by SIGABRT. Its usual status is that of wrong flags, after which a unit stays down.
+func restartAfterPanic() { debug.SetTraceback("crash") }
+
+// serveMonitor serves nothing if the address is empty.
+func serveMonitor(address string, monitor *primary.Monitor) (stop func(), _ error) {
+	if address == "" {
+		return func() {}, nil
+	}
+	if _, _, err := net.SplitHostPort(address); err != nil {
+		return nil, usageError{fmt.Errorf("--http: %w", err)}
+	}
+	listener, err := net.Listen("tcp", address)
+	if err != nil {
+		return nil, fmt.Errorf("--http: %w", err)
+	}
+	const patience = 10 * time.Second
+	server := &http.Server{Handler: monitor.Handler(), ReadTimeout: patience, WriteTimeout: patience, MaxHeaderBytes: 16 << 10}
+	go server.Serve(listener) // until it is closed
+	return func() { _ = server.Close() }, nil
 }
 
 func (p *primaryCommand) openMachine(ctx context.Context, output io.Writer, log *slog.Logger) (_ *machine.Machine, err error) {

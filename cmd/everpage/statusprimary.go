@@ -19,6 +19,7 @@ type copiesView struct {
 	Changing     bool              `json:"quorum_changes"`
 	Refusal      string            `json:"refusal,omitempty"` // of a take-over now
 	Ordered      bool              `json:"failover_ordered"`
+	Suspended    bool              `json:"failover_suspended"`
 	LastFailover *failoverView     `json:"last_failover,omitempty"`
 }
 
@@ -37,7 +38,7 @@ func copiesJSON(st *pb.PrimaryStatus) *copiesView {
 	view := st.View
 	v := &copiesView{
 		Holder: view.Holder, Spares: append([]*pb.PrimaryCopy{}, view.Spares...), Setting: st.Setting, Changing: st.QuorumChanges,
-		Refusal: view.Refusal, Ordered: view.Order != nil,
+		Refusal: view.Refusal, Ordered: view.Order != nil, Suspended: st.Suspended,
 	}
 	if view.Holder != nil {
 		v.URL = primary.URL(view)
@@ -66,6 +67,9 @@ func (v *copiesView) rows() (rows [][]string) {
 		} else {
 			add("spare", "%s at %s cannot take over: %s", spare.Name, spare.Address, spare.Problem)
 		}
+	}
+	if v.Suspended {
+		add("failover", "suspended")
 	}
 	if v.URL != "" {
 		add("url", "%s", v.URL)

@@ -108,6 +108,9 @@ func (e *Enrollment) renewIfDue(ctx context.Context) error {
 // redeem trusts the authority that the token names, and after its rotation those that came with the last certificate.
 func (e *Enrollment) redeem(ctx context.Context, token pki.Token, request []byte) (*pb.IssueCertificateResponse, error) {
 	trusts := []*pki.Credentials{pki.Pinned(token.Authority)}
+	if token.Next != "" {
+		trusts = append(trusts, pki.Pinned(token.Next))
+	}
 	if last, err := pki.Load(pki.Files{Certificate: e.CertificateFile}); err == nil {
 		trusts = append(trusts, last)
 	}

@@ -22,14 +22,16 @@ const (
 // that run at different rates, and the time that pausing takes.
 func validity(period time.Duration) time.Duration { return period * 85 / 100 }
 
-// lock is one tenure of the primary lock. It renews itself until it is released.
+// lock is one tenure of the primary lock. It renews itself until it is released, but not while the copy's own loop is overdue and a
+// spare could do better.
 type lock struct {
-	nodes   *nodes
-	claim   *pb.LockClaim
-	period  time.Duration
-	changed chan struct{} // receives after each answer
-	due     chan struct{} // asks for a renewal at once
-	stop    func()
+	nodes    *nodes
+	progress *progress
+	claim    *pb.LockClaim
+	period   time.Duration
+	changed  chan struct{} // receives after each answer
+	due      chan struct{} // asks for a renewal at once
+	stop     func()
 
 	mu   sync.Mutex
 	last lockState
@@ -41,6 +43,7 @@ type lockState struct {
 	answers    int
 	lost       bool
 	ordered    bool
+	succession pb.HoldLockResponse_Succession
 }
 
 func (s lockState) isValid() bool { return time.Now().Before(s.validUntil) }
@@ -52,7 +55,7 @@ func (r *runner) newClaim() *pb.LockClaim {
 
 // newLock starts asking for the lock.
 func (r *runner) newLock(ctx context.Context, req *pb.HoldLockRequest) *lock {
-	l := &lock{nodes: r.nodes, claim: req.Claim, period: r.Period, changed: make(chan struct{}, 1), due: make(chan struct{}, 1)}
+	l := &lock{nodes: r.nodes, progress: &r.Monitor.progress, claim: req.Claim, period: r.Period, changed: make(chan struct{}, 1), due: make(chan struct{}, 1)}
 	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx)) // a shutdown may take longer than a period
 	var renewing sync.WaitGroup
 	renewing.Go(func() { l.run(ctx, req) })
@@ -67,7 +70,8 @@ func (l *lock) run(ctx context.Context, req *pb.HoldLockRequest) {
 	for ctx.Err() == nil {
 		asked := time.Now()
 		pause := renewRetry
-		if l.renew(ctx, req, asked) {
+		isStuck := l.progress.isOverdue() && l.state().succession == pb.HoldLockResponse_SUCCESSION_SPARE
+		if !isStuck && l.renew(ctx, req, asked) {
 			pause = l.period/renewalsPerPeriod - time.Since(asked)
 			if req.Directory != nil { // its server starts now
 				req = &pb.HoldLockRequest{Claim: l.claim, Directory: &pb.PrimaryDirectory{Id: req.Directory.Id}}
@@ -99,6 +103,7 @@ func (l *lock) renew(ctx context.Context, req *pb.HoldLockRequest, asked time.Ti
 	if held {
 		l.last.validUntil = asked.Add(validity(l.period))
 		l.last.ordered = resp.Ordered
+		l.last.succession = resp.Succession
 	}
 	signal(l.changed)
 	return held

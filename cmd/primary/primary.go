@@ -10,7 +10,9 @@ package primary
 
 import (
 	"context"
+	"errors"
 	"log/slog"
+	"os"
 	"time"
 
 	"everpage/cmd/takeover"
@@ -35,7 +37,17 @@ type Options struct {
 	Log     *slog.Logger
 	// Announce is called whenever the copy's role or the URL of the database has changed.
 	Announce func(Announcement)
+	// Reload receives when the server is to read its configuration again. It may be nil.
+	Reload <-chan os.Signal
+	// Monitor gets the copy's state.
+	Monitor *Monitor
 }
+
+// ErrOptions marks an error of a Machine that only other options can mend.
+var ErrOptions = errors.New("invalid options")
+
+// ErrCreation marks an error of a Machine that every creation of the database would meet.
+var ErrCreation = errors.New("could not create the database")
 
 // Announcement is what a copy tells its user.
 type Announcement struct {
@@ -61,6 +73,8 @@ type Machine interface {
 
 	// Seed makes an empty database that only the nodes can log in to, with a password.
 	Seed(ctx context.Context, password string) (Seed, error)
+	// Reach waits until the nodes can read a position, for as long as they make progress.
+	Reach(ctx context.Context, pages *pageapi.Client, at pageapi.Position) (pageapi.Position, error)
 	// Write makes the directory of a take-over that has fenced the primary. Its mount gets an ID.
 	Write(ctx context.Context, t *takeover.TakeOver, mountID string, at pageapi.Position) error
 	// Start starts the server of a directory. Its mount sends the WAL to the nodes, which completes a pending take-over.
@@ -100,14 +114,25 @@ type Seed interface {
 	Close() error
 }
 
-// Server is a running server. None of its methods waits.
+// Server is a running server. Only Probe and Certify wait.
 type Server interface {
+	// Probe succeeds once a part has shown any sign of life. It need not return while that is stuck.
+	Probe(ctx context.Context, part Part) error
+	// Certify renews the server's certificate, if that is the cluster's, and is due or lacks any of some hosts.
+	Certify(ctx context.Context, pages *pageapi.Client, hosts []string) error
+	// IsOpen reports whether it has begun to admit the clients that its configuration allows.
+	IsOpen() bool
+	// Reload makes it read its configuration again.
+	Reload()
 	// Pause stops all its processes, and Continue resumes them.
 	Pause()
 	Continue()
 	// ShutDown begins a fast shutdown, also if it is paused.
 	ShutDown()
+	// Kill ends its sessions at once, and admits no other.
 	Kill()
+	// Abort follows Kill, and ends its mount, for which its processes may be waiting.
+	Abort()
 	// Exited is closed once none of its processes is left.
 	Exited() <-chan struct{}
 }

@@ -3,7 +3,6 @@ package primary
 import (
 	"context"
 	"errors"
-	"fmt"
 	"net/url"
 	"slices"
 	"strings"
@@ -39,13 +38,14 @@ type runner struct {
 	Options
 	nodes *nodes
 
-	problem   error // of the last Machine.Check
-	checkAt   time.Time
-	checked   string // PrimaryView.Configuration at that check
-	failures  int    // in a row
-	failedAt  time.Time
-	gaveWayAt time.Time
-	notBefore time.Time // of the next acquisition
+	problem    error // of the last Machine.Check
+	checkAt    time.Time
+	checked    string // PrimaryView.Configuration at that check
+	failures   int    // in a row
+	failedAt   time.Time
+	gaveWayAt  time.Time
+	gaveWayFor error
+	notBefore  time.Time // of the next acquisition
 
 	failedStarts int    // servers in a row that have ended with errNoStart
 	delivered    string // the last PrimaryView.Deliver, once that is done
@@ -66,6 +66,7 @@ func Run(ctx context.Context, o Options) error {
 	defer r.leave(ctx)
 	var view *pb.PrimaryView
 	for contacted := false; ctx.Err() == nil; {
+		r.Monitor.progress.expect(loopLimit)
 		view, err = r.watch(ctx, pb.WatchPrimaryRequest_PURPOSE_WAIT, view)
 		if code := pageapi.CodeOf(err); !contacted && (code == pageapi.Denied || code == pageapi.Invalid || code == pageapi.NotFound) {
 			return err
@@ -90,8 +91,16 @@ func Run(ctx context.Context, o Options) error {
 // step does what a view calls for. acted says that the view is outdated.
 func (r *runner) step(ctx context.Context, view *pb.PrimaryView) (acted bool, _ error) {
 	if r.checkMachine(ctx, view) {
+		if errors.Is(r.problem, ErrOptions) {
+			return false, r.problem
+		}
 		return true, nil
 	}
+	var spareUntil *time.Time
+	if view.Holder != nil && r.problem == nil && !r.checkAt.IsZero() {
+		spareUntil = new(time.Now().Add(spareFor))
+	}
+	r.Monitor.spareUntil.Store(spareUntil)
 	step := Decide(view, Own{MayCreate: r.Create, HasHeldDatabase: r.Machine.HasHeldDatabase(), Problem: r.problem})
 	if step.Action == Refuse {
 		return false, errors.New(step.Reason)
@@ -113,6 +122,9 @@ func (r *runner) step(ctx context.Context, view *pb.PrimaryView) (acted bool, _ 
 		err = r.resume(ctx, view.Resumable)
 	case TakeOver:
 		err = r.takeOver(ctx, r.newClaim(), view.Order, 0)
+	}
+	if ctx.Err() == nil && (errors.Is(err, ErrOptions) || errors.Is(err, ErrCreation)) {
+		return false, err
 	}
 	r.backOff(ctx, err)
 	return true, nil
@@ -159,6 +171,7 @@ func (r *runner) backOff(ctx context.Context, err error) {
 	if errors.Is(err, errGaveWay) {
 		pause = max(pause, r.Period)
 		r.gaveWayAt = time.Now()
+		r.gaveWayFor = err
 	}
 	r.failures++
 	r.failedAt = time.Now()
@@ -187,7 +200,7 @@ func (r *runner) watch(ctx context.Context, purpose pb.WatchPrimaryRequest_Purpo
 		case r.failedStarts > 1 && time.Since(r.failedAt) < suspectFor:
 			req.Copy.Problem = errNoStart.Error()
 		case time.Since(r.gaveWayAt) < suspectFor:
-			req.Copy.Problem = "too few nodes have received the WAL of its last server"
+			req.Copy.Problem = r.gaveWayFor.Error()
 		}
 	}
 	for _, d := range directories {
@@ -265,8 +278,9 @@ func (r *runner) announce(role string, view *pb.PrimaryView) {
 	}
 }
 
-// connectTimeout is the seconds after which a client passes over a paused or silent server. libpq accepts no less.
-const connectTimeout = 2
+// urlOptions are libpq's. A client passes over a paused or silent server after two seconds, which is the least that libpq accepts. A
+// session with a silent machine ends after about ten, whether it is sending or waiting. A paused server's kernel still answers.
+const urlOptions = "target_session_attrs=read-write&connect_timeout=2&keepalives_idle=4&keepalives_interval=2&tcp_user_timeout=10000"
 
 // URL returns the connection string that finds the primary among the copies of a view, and those at other addresses.
 func URL(view *pb.PrimaryView, addresses ...string) string {
@@ -277,6 +291,6 @@ func URL(view *pb.PrimaryView, addresses ...string) string {
 	}
 	slices.Sort(addresses)
 	u := url.URL{Scheme: "postgresql", User: url.User("postgres"), Host: strings.Join(slices.Compact(addresses), ","), Path: "/postgres"}
-	u.RawQuery = fmt.Sprintf("target_session_attrs=read-write&connect_timeout=%d", connectTimeout)
+	u.RawQuery = urlOptions
 	return u.String()
 }

@@ -4,7 +4,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -18,7 +20,7 @@ import (
 var (
 	errExited   = errors.New("its server has exited")
 	errReplaced = errors.New("its server was replaced")
-	errGaveWay  = errors.New("too few nodes get its WAL, so it has given way to a spare")
+	errGaveWay  = errors.New("it has given way to a spare")
 	errStranded = errors.New("its server could not shut down, because too few nodes take its WAL")
 	errNoStart  = errors.New(`its server has exited before it could send any WAL. If the server's log names a setting, ` +
 		`start the command with "-- -c NAME=VALUE", and then correct the setting with ALTER SYSTEM`)
@@ -60,6 +62,7 @@ func (e events) streamedOrAfter(wait time.Duration) <-chan struct{} {
 // serve runs the server of a directory until that has exited, and releases the lock.
 func (r *runner) serve(ctx context.Context, l *lock, id string) error {
 	defer r.retire(context.WithoutCancel(ctx), l, id)
+	r.Monitor.progress.expect(stepLimit)
 	server, err := r.Machine.Start(ctx, id)
 	if err != nil {
 		return fmt.Errorf("could not start the server: %w", err)
@@ -69,11 +72,13 @@ func (r *runner) serve(ctx context.Context, l *lock, id string) error {
 
 	e := events{streamed: make(chan struct{}), giveWay: make(chan struct{}, 1), stranded: make(chan struct{}, 1)}
 	attending, stop := context.WithCancel(context.WithoutCancel(ctx)) // a shutdown needs the nodes too
+	h := &holding{lock: l, server: server, health: startProbes(attending, server)}
 	var attendant sync.WaitGroup
-	attendant.Go(func() { r.attend(attending, l, id, e) })
+	attendant.Go(func() { r.attend(attending, h, id, e) })
 	defer attendant.Wait()
 	defer stop()
-	err = r.supervise(ctx, l, server, e)
+	err = r.supervise(ctx, h, e)
+	r.awaitExit(ctx, h)
 	if errors.Is(err, errExited) && !e.hasStreamed() {
 		r.failedStarts++
 		return errNoStart
@@ -82,13 +87,30 @@ func (r *runner) serve(ctx context.Context, l *lock, id string) error {
 	return err
 }
 
+// killWait is how long a killed server may take to exit before its mount is ended, and the lock is released.
+const killWait = time.Second
+
+// awaitExit does not let a successor wait for processes that are stuck in the kernel. They never run again.
+func (r *runner) awaitExit(ctx context.Context, h *holding) {
+	select {
+	case <-h.server.Exited():
+		return
+	case <-time.After(killWait):
+	}
+	h.server.Abort()
+	r.release(ctx, h.lock, 0)
+	<-h.server.Exited()
+}
+
 // retire releases the lock before it syncs anything, since clients wait for a successor.
 func (r *runner) retire(ctx context.Context, l *lock, id string) {
+	r.Monitor.progress.expect(stepLimit)
 	shutdown, err := r.Machine.Deliver(ctx, id)
 	if err != nil {
 		r.Log.Warn("a successor may lack the unlogged rows and the free space maps", "error", err)
 	}
 	r.release(ctx, l, shutdown)
+	r.Monitor.progress.expect(loopLimit)
 	if err := r.Machine.Retire(ctx, id); err != nil {
 		r.Log.Warn("the directory cannot be used again, so a take-over will replace it", "error", err)
 	}
@@ -101,31 +123,39 @@ const (
 	running serverState = iota
 	paused
 	stopping // it admits no client, so it needs no lock; but its last flush needs the nodes
-	killed
 )
 
-// supervise lets a server answer only while the lock is valid. It calls nothing that can wait, so it pauses the server in time.
-func (r *runner) supervise(ctx context.Context, l *lock, server Server, e events) error {
-	state, outcome := running, errExited
-	interrupted, gaveWay, stranded := ctx.Done(), false, false
+// watched are the parts whose silence counts in each state. A server limits its own shutdown.
+var watched = map[serverState][]Part{running: Parts, stopping: {PartDisk, PartMount}}
+
+// supervise lets a server answer only while the lock is valid. It calls nothing that can wait, so it pauses the server in time. It
+// returns once the server has exited, or was killed.
+func (r *runner) supervise(ctx context.Context, h *holding, e events) error {
+	r.Monitor.holding.Store(h)
+	defer r.Monitor.holding.Store(nil)
+	server, state, outcome := h.server, running, errExited
+	interrupted, stranded := ctx.Done(), false
 	mayShutDown := e.streamedOrAfter(streamWait) // nil once that has happened
 	var stoppingSince time.Time
+	kill := func(reason error) error {
+		server.Kill()
+		return reason
+	}
 	for {
-		lock := l.state()
+		r.Monitor.progress.expect(stepLimit)
+		lock := h.lock.state()
+		sickness := sicknessOf(h.health.count(watched[state]), lock)
 		switch {
-		case state == killed:
 		case lock.lost:
-			server.Kill()
-			state, outcome = killed, errReplaced
+			return kill(errReplaced)
+		case sickness != nil:
+			return kill(sickness)
 		case state == stopping && time.Since(later(lock.validUntil, stoppingSince)) >= r.Period, state == stopping && stranded:
-			server.Kill()
-			state, outcome = killed, errStranded
+			return kill(errStranded)
 		case state == stopping:
-		case gaveWay: // a shutdown would wait for the nodes
-			server.Kill()
-			state, outcome = killed, errGaveWay
 		case mayShutDown == nil && (ctx.Err() != nil || lock.ordered):
 			r.Log.Info("shutting the server down", "ordered", lock.ordered)
+			r.Monitor.holding.Store(nil)
 			server.ShutDown()
 			state, outcome = stopping, nil
 			stoppingSince = time.Now()
@@ -138,12 +168,9 @@ func (r *runner) supervise(ctx context.Context, l *lock, server Server, e events
 			state = running
 			r.Log.Info("the nodes have confirmed the primary lock; the server continues")
 		}
-		var expired <-chan time.Time
-		switch state {
-		case running:
-			expired = time.After(time.Until(lock.validUntil))
-		case stopping:
-			expired = time.After(time.Until(later(lock.validUntil, stoppingSince).Add(r.Period)))
+		wait := healthTick
+		if state == running {
+			wait = min(wait, time.Until(lock.validUntil))
 		}
 		select {
 		case <-server.Exited():
@@ -152,14 +179,31 @@ func (r *runner) supervise(ctx context.Context, l *lock, server Server, e events
 			interrupted = nil
 		case <-mayShutDown:
 			mayShutDown = nil
+		case <-r.Reload:
+			server.Reload()
 		case <-e.giveWay:
-			gaveWay = true
+			if state != stopping { // a shutdown would wait for the nodes
+				return kill(fmt.Errorf("too few nodes get its WAL, so %w", errGaveWay))
+			}
 		case <-e.stranded:
 			stranded = state == stopping
-		case <-l.changed:
-		case <-expired:
+		case <-h.lock.changed:
+		case <-time.After(wait):
 		}
 	}
+}
+
+// sicknessOf returns nil unless a part is stuck, and a take-over would help. The same machine can replace all but its disk.
+func sicknessOf(stuck Part, lock lockState) error {
+	switch {
+	case stuck == "", !lock.isValid(), lock.succession == pb.HoldLockResponse_SUCCESSION_NONE:
+		return nil
+	case lock.succession == pb.HoldLockResponse_SUCCESSION_SPARE:
+		return fmt.Errorf("its %s has not answered for %s, so %w", stuck, stuckAfter, errGaveWay)
+	case stuck == PartDisk:
+		return nil
+	}
+	return fmt.Errorf("its %s has not answered for %s", stuck, stuckAfter)
 }
 
 func later(a, b time.Time) time.Time {
@@ -170,7 +214,9 @@ func later(a, b time.Time) time.Time {
 }
 
 // attend does all else that the holder must, until ctx ends.
-func (r *runner) attend(ctx context.Context, l *lock, id string, e events) {
+func (r *runner) attend(ctx context.Context, h *holding, id string, e events) {
+	l := h.lock
+	var certified certification
 	var view *pb.PrimaryView
 	var unreachable lasting // the nodes confirm the lock, but too few of them stream
 	for ctx.Err() == nil {
@@ -189,6 +235,7 @@ func (r *runner) attend(ctx context.Context, l *lock, id string, e events) {
 			r.checked = view.Configuration // this machine runs with it
 			r.announce(RoleHolder, view)
 			r.removeReplaced(ctx, view)
+			r.certify(ctx, h.server, view, &certified)
 		}
 		if view.Followed == id && view.Unreachable == "" && !e.hasStreamed() {
 			close(e.streamed)
@@ -202,7 +249,7 @@ func (r *runner) attend(ctx context.Context, l *lock, id string, e events) {
 		if unreachableFor > r.Period {
 			r.sayWaiting(ctx, "commits wait", errors.New(view.Unreachable))
 			signal(e.stranded)
-			if view.Refusal == "" && slices.ContainsFunc(view.Spares, isReady) {
+			if l.state().succession == pb.HoldLockResponse_SUCCESSION_SPARE {
 				signal(e.giveWay)
 			}
 		}
@@ -229,4 +276,27 @@ func (l *lasting) note(holds bool) time.Duration {
 	return now.Sub(l.since)
 }
 
-func isReady(spare *pb.PrimaryCopy) bool { return spare.Problem == "" }
+// certifyEvery is how often the server's certificate is examined while the machines stay the same.
+const certifyEvery = time.Minute
+
+// certification is the last call of Server.Certify.
+type certification struct {
+	hosts []string
+	at    time.Time
+}
+
+func (r *runner) certify(ctx context.Context, server Server, view *pb.PrimaryView, last *certification) {
+	var hosts []string
+	for _, spare := range view.Spares {
+		machine, _, _ := strings.Cut(spare.Name, ":")
+		host, _, _ := net.SplitHostPort(spare.Address) // it is valid
+		hosts = append(hosts, machine, host)
+	}
+	if !server.IsOpen() || (slices.Equal(hosts, last.hosts) && time.Since(last.at) < certifyEvery) {
+		return
+	}
+	*last = certification{hosts, time.Now()}
+	if err := server.Certify(ctx, r.nodes.client(), hosts); err != nil {
+		r.sayWaiting(ctx, "could not renew the server's certificate", err)
+	}
+}

@@ -25,7 +25,7 @@ func (r *runner) create(ctx context.Context) error {
 	password := rand.Text()
 	seed, err := r.Machine.Seed(ctx, password)
 	if err != nil {
-		return fmt.Errorf("could not create the database: %w", err)
+		return fmt.Errorf("%w: %w", ErrCreation, err)
 	}
 	l := r.newLock(ctx, &pb.HoldLockRequest{Claim: r.newClaim(), Seed: seed.SystemID()})
 	end, err := r.runSeed(ctx, l, seed, password)
@@ -47,6 +47,7 @@ func (r *runner) runSeed(ctx context.Context, l *lock, seed Seed, password strin
 	if err := seed.Start(ctx); err != nil {
 		return 0, err
 	}
+	r.Monitor.progress.awaitNodes()
 	if err := r.attach(ctx, l, password); err != nil {
 		return 0, fmt.Errorf("the nodes could not attach the new database at %s (--advertise): %w", r.Address, err)
 	}
@@ -118,6 +119,7 @@ func (r *runner) takeOver(ctx context.Context, claim *pb.LockClaim, order *pb.Fa
 		ID: id, Holder: r.Name, Address: r.Address, HasTarget: order.GetLsn() != 0, Mount: true, KeepsLimit: true, Claim: l.claim, Order: order.GetId(),
 	}
 	r.Log.Info("taking over", "directory", id)
+	r.Monitor.progress.awaitNodes()
 	err := t.Run(ctx, func(ctx context.Context) error {
 		signal(l.due)
 		at := pageapi.Position{Branch: t.Fence.Branch, LSN: pg.LSN(t.Fence.EndLsn)}
@@ -127,6 +129,12 @@ func (r *runner) takeOver(ctx context.Context, claim *pb.LockClaim, order *pb.Fa
 		if t.HasTarget {
 			at = pageapi.Position{Branch: order.Branch, LSN: pg.LSN(order.Lsn)}
 		}
+		at, err := r.Machine.Reach(ctx, t.Admin, at)
+		if err != nil {
+			return err
+		}
+		r.Monitor.progress.expect(stepLimit)
+		defer r.Monitor.progress.awaitNodes()
 		return r.Machine.Write(ctx, t, mountID, at)
 	})
 	if _, wasLifted := errors.AsType[*takeover.LiftedError](err); err != nil && !wasLifted && t.Fence == nil {

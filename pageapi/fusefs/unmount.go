@@ -5,6 +5,8 @@ package fusefs
 import (
 	"cmp"
 	"context"
+	"errors"
+	"io/fs"
 	"slices"
 	"sync"
 	"time"
@@ -27,6 +29,9 @@ func (f *FS) unmountWhenWanted(mounted context.Context) {
 		return
 	}
 	for !f.unmountIfIdle() {
+		if _, err := f.dir.Lstat(pidFile); f.dir.Disposable() && errors.Is(err, fs.ErrNotExist) { // a successor must not wait for a shell
+			f.abort()
+		}
 		if retry.Sleep(mounted, idlePoll) != nil {
 			return
 		}
@@ -47,6 +52,13 @@ func (f *FS) unmountIfIdle() bool {
 		}
 	}
 	return true
+}
+
+// abort ends all mounts, and fails the requests of whoever is still there.
+func (f *FS) abort() {
+	for _, t := range f.trees.list() {
+		_ = Abort(t.point) // the supervisor aborts what is left
+	}
 }
 
 // detach unmounts all at once. Whoever is still there is served to the end.

@@ -171,3 +171,21 @@ func DeleteTablespaces(dir string, uid int) error {
 	}
 	return errors.Join(errs...)
 }
+
+// DeletePages deletes all relations of an overlay that is Disposed, and not open.
+func DeletePages(dir string, uid int) error {
+	if err := errors.Join(CheckClosed(dir), DeleteTablespaces(dir, uid)); err != nil {
+		return err
+	}
+	d, err := openOwned(dir, uid)
+	if err != nil {
+		return err
+	}
+	defer d.close()
+	for _, name := range []string{"base", pagesDir, cacheFile, reserveFile} {
+		if err := d.(rootDisk).RemoveAll(name); err != nil {
+			return err
+		}
+	}
+	return nil
+}

@@ -12,6 +12,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"everpage/cluster/pki"
 	"everpage/cmd/clone"
 	"everpage/cmd/doctor"
 	"everpage/cmd/internal/hint"
@@ -170,6 +171,9 @@ func addClients(ctx context.Context, r *doctor.Report, admin pb.AdminServiceClie
 	for _, x := range certificates.GetCertificates() {
 		if !x.Revoked {
 			renew := fmt.Sprintf("everpage cert issue %s --role %s", hint.Quote(x.Name), x.Role)
+			if x.Role == string(pki.Primary) {
+				renew = "everpage cert token " + hint.Quote(x.Name)
+			}
 			for _, source := range x.Sources {
 				renew += " --source " + source
 			}

@@ -137,12 +137,12 @@ func (l *launch) startRestricted(ctx context.Context, failed *process) (*process
 }
 
 // endRestriction shuts a restricted server down if its rules and keys are valid now.
-func (l *launch) endRestriction(p *process) {
-	message, err := l.probeAccess()
+func (s *server) endRestriction() {
+	message, err := s.probeAccess()
 	if err != nil || message != "" {
-		l.Log.Warn("the server still admits only its local socket", "reason", cmp.Or(message, fmt.Sprint(err)))
+		s.Log.Warn("the server still admits only its local socket", "reason", cmp.Or(message, fmt.Sprint(err)))
 		return
 	}
-	l.Log.Info("the access rules and keys are valid again; shutting the server down to apply them")
-	p.ShutDown()
+	s.Log.Info("the access rules and keys are valid again; shutting the server down to apply them")
+	s.ShutDown()
 }

@@ -33,14 +33,14 @@ const (
 func (m *Machine) Check(ctx context.Context, pages *pageapi.Client) error {
 	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
 	defer cancel()
-	if err := m.checkPort(); err != nil {
+	if err := errors.Join(m.checkPort(), m.makeRoom()); err != nil {
 		return err
 	}
 	src, err := pages.Snapshot(ctx, pageapi.Position{})
 	if err != nil {
 		return err
 	}
-	bin, err := clone.FindServer(ctx, src.Major(), m.Bin)
+	bin, err := m.findServer(ctx, src.Major())
 	if err != nil {
 		return err
 	}

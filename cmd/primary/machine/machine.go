@@ -40,7 +40,6 @@ import (
 )
 
 const (
-	markerFile   = "everpage-primary"
 	heldFile     = "held"
 	currentLink  = mountserver.CurrentLink
 	dataPrefix   = "data-"
@@ -48,18 +47,21 @@ const (
 	seedDir      = "seed"
 	passwordFile = "password"
 
+	// MarkerFile marks a directory as one of "everpage primary".
+	MarkerFile = "everpage-primary"
 	// CertificateFile is where the certificate of a token belongs.
 	CertificateFile = "client.pem"
 )
 
 // Config describes a machine.
 type Config struct {
-	Dir     string // absolute, without symbolic links
-	Disk    int64  // the limit of a data directory
-	Address string // that is advertised
-	Account clone.Account
-	Bin     string   // of PostgreSQL; empty: wherever it is installed
-	Options []string // of postgres; see CheckOptions
+	Dir       string   // absolute, without symbolic links
+	Disk      int64    // the limit of a data directory
+	Address   string   // that is advertised
+	HostNames []string // by which clients may know the database
+	Account   clone.Account
+	Bin       string   // of PostgreSQL; empty: wherever it is installed
+	Options   []string // of postgres; see CheckOptions
 
 	PasswordFile string // of the superuser of a new database; empty: one is generated
 
@@ -80,7 +82,8 @@ type Machine struct {
 	home   clone.Home
 	mounts *clone.Client
 
-	hasSeeded bool // the next directory is the first of a database that this process has created
+	acceptedBy string // the last directory of executables that has accepted Options
+	hasSeeded  bool   // the next directory is the first of a database that this process has created
 
 	mu             sync.Mutex // guards the supervisor, and serializes the removal of directories
 	stopSupervisor func()     // nil while it does not run
@@ -90,6 +93,14 @@ type Machine struct {
 func Open(ctx context.Context, c Config) (*Machine, error) {
 	m := &Machine{Config: c, home: clone.Home(filepath.Join(c.Dir, homeDir))}
 	m.mounts = clone.NewClient(m.home, c.Program)
+	if err := m.home.CheckLength(); err != nil {
+		return nil, fmt.Errorf("%w: %w", primary.ErrOptions, err)
+	}
+	if c.Bin != "" {
+		if _, err := clone.NewestServer(ctx, c.Bin); err != nil {
+			return nil, fmt.Errorf("%w: --pg-bin: %w", primary.ErrOptions, err)
+		}
+	}
 	if err := m.mounts.CheckMounting(); err != nil {
 		return nil, err
 	}
@@ -107,9 +118,9 @@ func Open(ctx context.Context, c Config) (*Machine, error) {
 
 // claim leaves the directory with this process's account, so that the server's cannot redirect what root does there.
 func (m *Machine) claim() error {
-	marker := m.path(markerFile)
+	marker := m.path(MarkerFile)
 	if _, err := os.Lstat(marker); err != nil {
-		if err := datadir.CheckEmpty(m.Dir); err != nil {
+		if err := datadir.CheckUnused(m.Dir); err != nil {
 			return fmt.Errorf(`%s is neither empty nor a directory of "everpage primary": specify a new one. `+
 				`To move an existing database here, see "everpage history hand-over --help"`, m.Dir)
 		}
@@ -287,6 +298,22 @@ func (m *Machine) HasHeldDatabase() bool {
 	}
 	directories, err := m.Directories()
 	return err != nil || slices.ContainsFunc(directories, func(d primary.Directory) bool { return d.Cluster != "" })
+}
+
+// makeRoom deletes the pages of directories that can never be mounted again, if the disk is short of space. They keep their WAL
+// and their logs until they are removed. No server may be running.
+func (m *Machine) makeRoom() error {
+	free, err := disk.Free(m.Dir)
+	if err != nil || int64(free) >= m.Disk {
+		return err
+	}
+	directories, err := m.Directories()
+	for _, d := range directories {
+		if stored := clone.OverlayOf(m.dataDir(d.ID)); overlay.Disposed(stored) {
+			err = errors.Join(err, overlay.DeletePages(stored, m.Account.UID))
+		}
+	}
+	return err
 }
 
 // markHeld keeps HasHeldDatabase true once a directory that was followed is deleted.

@@ -2,6 +2,8 @@ package machine
 
 import (
 	"cmp"
+	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"net"
@@ -11,6 +13,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"everpage/cmd/clone"
+	"everpage/cmd/primary"
 	"everpage/wal/pg"
 	"everpage/wal/stream"
 )
@@ -90,6 +94,31 @@ func CheckOptions(options []string) error {
 		}
 	}
 	return nil
+}
+
+// findServer returns the executables of a major, once those have accepted the options.
+func (m *Machine) findServer(ctx context.Context, major pg.Major) (string, error) {
+	bin, err := clone.FindServer(ctx, major, m.Bin)
+	if err != nil {
+		return "", err
+	}
+	return bin, m.tryOptions(bin)
+}
+
+// tryOptions has a server parse the options without any file.
+func (m *Machine) tryOptions(bin string) error {
+	if len(m.Options) == 0 || bin == m.acceptedBy {
+		return nil
+	}
+	l := &launch{Machine: m, bin: bin, arguments: slices.Concat([]string{"-D", m.Dir, "-c", "config_file=" + os.DevNull}, m.Options)}
+	_, err := l.show("port")
+	if rejection, isRejected := errors.AsType[rejectedError](err); isRejected {
+		return fmt.Errorf("%w of postgres: %w", primary.ErrOptions, rejection)
+	}
+	if err == nil {
+		m.acceptedBy = bin
+	}
+	return err
 }
 
 // packagedSocketDir is where the clients of Debian and Red Hat look for a server.

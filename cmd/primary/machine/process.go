@@ -116,7 +116,7 @@ func (p *process) signalStopped(s syscall.Signal) {
 // terminationDelay lets a postmaster that was paused tell its backends to end, before these can answer again.
 const terminationDelay = 500 * time.Millisecond
 
-// ShutDown implements primary.Server.
+// ShutDown begins a fast shutdown.
 func (p *process) ShutDown() {
 	p.signal(syscall.SIGINT)
 	p.signal(syscall.SIGCONT)
@@ -144,8 +144,7 @@ func descendants(pid int) []int {
 		if err != nil {
 			continue
 		}
-		stat, _ := os.ReadFile(fmt.Sprintf("/proc/%d/stat", child)) // it may have exited
-		fields := strings.Fields(string(stat[bytes.LastIndexByte(stat, ')')+1:]))
+		fields := statOf(child)
 		if len(fields) < 2 {
 			continue
 		}
@@ -158,4 +157,10 @@ func descendants(pid int) []int {
 		found = append(found, children[found[i]]...)
 	}
 	return found
+}
+
+// statOf returns the fields of a process's stat that follow its name, or none if it has exited.
+func statOf(pid int) []string {
+	stat, _ := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
+	return strings.Fields(string(stat[bytes.LastIndexByte(stat, ')')+1:]))
 }

@@ -38,33 +38,38 @@ const (
 	seedHBA   = seedMark + "host replication,postgres " + pageapi.SeedRole + " all scram-sha-256\n" + seedLocal
 	seedLocal = "local postgres postgres trust\n" // only the account can enter the directory of its socket
 
-	firstHBA = `# TYPE  DATABASE     USER  ADDRESS  METHOD
-local   all          all            peer
-host    all          all   all      scram-sha-256
-host    replication  all   all      scram-sha-256
+	// firstHBA takes the type of the connections from other machines.
+	firstHBA = `# TYPE  DATABASE         USER  ADDRESS   METHOD
+local   all              all             peer
+host    all,replication  all   samehost  scram-sha-256
+%-7s all,replication  all   all       scram-sha-256
 `
 	// The mount logs in as postgres, to report the configuration and the sort order. Another account needs these for that.
 	accountHBA   = "local   all          postgres       peer map=server\n"
 	accountIdent = "server  postgres  postgres\nserver  %q  postgres\n"
 )
 
-// admitClients gives the successor of a seed its access rules.
-func (m *Machine) admitClients(dir string) error {
-	path := filepath.Join(dir, "pg_hba.conf")
-	content, err := os.ReadFile(path)
-	if errors.Is(err, fs.ErrNotExist) || (err == nil && !bytes.Contains(content, []byte(seedMark))) {
+// admitClients gives the successor of a seed its access rules and its certificate.
+func (m *Machine) admitClients(ctx context.Context, pages *pageapi.Client, root *os.Root) error {
+	content, err := root.ReadFile("pg_hba.conf")
+	if err != nil || !bytes.Contains(content, []byte(seedMark)) { // the server says what is wrong with it
 		return nil
 	}
+	hasTLS, err := m.enableTLS(ctx, pages, root)
 	if err != nil {
 		return err
 	}
-	if m.Account.Name == "postgres" {
-		return disk.Replace(path, []byte(firstHBA))
+	rules := fmt.Sprintf(firstHBA, "host")
+	if hasTLS {
+		rules = fmt.Sprintf(firstHBA, "hostssl")
 	}
-	if err := disk.Replace(filepath.Join(dir, "pg_ident.conf"), fmt.Appendf(nil, accountIdent, m.Account.Name)); err != nil {
-		return err
+	if m.Account.Name != "postgres" {
+		rules = accountHBA + rules
+		if err := replaceFile(root, "pg_ident.conf", fmt.Appendf(nil, accountIdent, m.Account.Name)); err != nil {
+			return err
+		}
 	}
-	return disk.Replace(path, []byte(accountHBA+firstHBA))
+	return replaceFile(root, "pg_hba.conf", []byte(rules))
 }
 
 // walLayout is how a new database writes its WAL, in bytes.
@@ -105,6 +110,9 @@ func (m *Machine) Seed(ctx context.Context, nodePassword string) (_ primary.Seed
 	if err != nil {
 		return nil, err
 	}
+	if err := m.tryOptions(s.bin); err != nil {
+		return nil, err
+	}
 	password, err := m.superuserPassword()
 	if err != nil {
 		return nil, err
@@ -119,6 +127,9 @@ func (m *Machine) Seed(ctx context.Context, nodePassword string) (_ primary.Seed
 	}
 	initdb := []string{
 		"-D", s.dir(), "-U", "postgres", "--auth=reject", "--encoding=UTF8", "--data-checksums", "--no-sync", fmt.Sprint("--wal-segsize=", layout.segment>>20),
+	}
+	if cmp.Or(os.Getenv("LC_ALL"), os.Getenv("LC_CTYPE"), os.Getenv("LANG")) == "" { // with C, upper() and ILIKE would know only ASCII
+		initdb = append(initdb, "--locale=C.UTF-8")
 	}
 	if err := run(m.command(s.bin, "initdb", initdb...), ""); err != nil {
 		return nil, err
@@ -233,7 +244,7 @@ func (s *seed) Start(ctx context.Context) (err error) {
 	s.server = server
 	for statusOf(s.dir()) != "ready" {
 		if server.hasExited() {
-			return fmt.Errorf("the new server has exited: %s", bytes.TrimSpace(s.log.Bytes()))
+			return cmp.Or(s.m.checkPort(), fmt.Errorf("%w: its server has exited: %s", primary.ErrCreation, bytes.TrimSpace(s.log.Bytes())))
 		}
 		if err := retry.Sleep(ctx, 10*time.Millisecond); err != nil {
 			return err

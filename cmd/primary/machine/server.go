@@ -7,6 +7,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -23,8 +24,32 @@ const clearTimeout = time.Minute
 // server implements primary.Server.
 type server struct {
 	*process
+	*launch
+	access  access
+	isReady atomic.Bool // its postmaster has said so
 	cleared chan struct{}
 }
+
+// IsOpen implements primary.Server.
+func (s *server) IsOpen() bool { return s.access == asConfigured && s.isReady.Load() && !s.hasExited() }
+
+// awaitReady sets isReady.
+func (s *server) awaitReady() {
+	for statusOf(clone.OverlayOf(s.dir)) != "ready" {
+		select {
+		case <-s.exited:
+			return
+		case <-time.After(startPoll):
+		}
+	}
+	s.isReady.Store(true)
+}
+
+// Reload implements primary.Server.
+func (s *server) Reload() { s.signal(syscall.SIGHUP) }
+
+// Abort implements primary.Server.
+func (s *server) Abort() { go s.home.KillMount(s.dir) }
 
 // Exited implements primary.Server.
 func (s *server) Exited() <-chan struct{} { return s.cleared }

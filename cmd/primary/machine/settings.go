@@ -2,7 +2,6 @@ package machine
 
 import (
 	"bytes"
-	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -40,11 +39,19 @@ func (l *launch) show(name string) (string, error) {
 		return "", err
 	}
 	<-p.exited
-	if !cmd.ProcessState.Success() {
-		return "", errors.New(cmp.Or(oneLine(messages.String()), "postgres: "+cmd.ProcessState.String()))
+	switch cmd.ProcessState.ExitCode() {
+	case 0:
+		return strings.TrimSpace(value.String()), nil
+	case 1, 2:
+		return "", rejectedError(oneLine(messages.String()))
 	}
-	return strings.TrimSpace(value.String()), nil
+	return "", fmt.Errorf("postgres -C: %s: %s", cmd.ProcessState, oneLine(messages.String()))
 }
+
+// rejectedError is PostgreSQL's message about invalid settings.
+type rejectedError string
+
+func (e rejectedError) Error() string { return string(e) }
 
 // oneLine joins the messages of a server that has failed to start, without the routine ones.
 func oneLine(messages string) string {
@@ -78,8 +85,8 @@ func (l *launch) values() (values map[string]string, _ error) {
 // these in their place, and also returns the rejection.
 func (l *launch) accept() (level string, rejection, _ error) {
 	level, rejection = l.show("wal_level")
-	if rejection == nil {
-		return level, nil, nil
+	if _, isRejected := errors.AsType[rejectedError](rejection); !isRejected {
+		return level, nil, rejection
 	}
 	var replaced []string
 	err := l.inDirectory(l.dir, func(root *os.Root) (err error) {

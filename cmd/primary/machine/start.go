@@ -22,7 +22,7 @@ import (
 // This file starts the server of a directory, and follows its reloads.
 
 const (
-	startPoll  = 2 * time.Millisecond
+	startPoll  = 5 * time.Millisecond
 	reloadPoll = 250 * time.Millisecond
 	// loadTimeout is how long a postmaster is watched while it loads its configuration. The lock is not, meanwhile.
 	loadTimeout = 30 * time.Second
@@ -43,7 +43,7 @@ func (m *Machine) Start(ctx context.Context, id string) (primary.Server, error) 
 	if err != nil {
 		return nil, err
 	}
-	bin, err := clone.FindServer(ctx, control.Major, m.Bin)
+	bin, err := m.findServer(ctx, control.Major)
 	if err != nil {
 		return nil, err
 	}
@@ -62,9 +62,6 @@ func (m *Machine) Start(ctx context.Context, id string) (primary.Server, error) 
 
 // prepare completes the files and the arguments.
 func (l *launch) prepare(control pg.ControlFile) error {
-	if err := l.owner().Do(func() error { return l.admitClients(l.dir) }); err != nil {
-		return err
-	}
 	level, rejection, err := l.accept()
 	if err != nil {
 		return err
@@ -161,10 +158,11 @@ func (l *launch) start(ctx context.Context) (primary.Server, error) {
 	if err != nil {
 		return nil, err
 	}
-	s := &server{process: p, cleared: make(chan struct{})}
+	s := &server{process: p, launch: l, access: mode, cleared: make(chan struct{})}
+	go s.awaitReady()
 	go l.clearAfter(s, l.dir)
 	go l.forwardMountLog(l.dir, s.cleared)
-	go l.followReloads(p, mode)
+	go s.followReloads()
 	return s, nil
 }
 
@@ -200,27 +198,27 @@ func statusOf(dir string) string {
 }
 
 // followReloads records the settings that each reload puts in force, and ends a restricted server once it need not be.
-func (l *launch) followReloads(p *process, mode access) {
-	last := mountserver.LastReload(l.dir)
+func (s *server) followReloads() {
+	last := mountserver.LastReload(s.dir)
 	for {
 		select {
-		case <-p.exited:
+		case <-s.exited:
 			return
 		case <-time.After(reloadPoll):
 		}
-		reload := mountserver.LastReload(l.dir)
+		reload := mountserver.LastReload(s.dir)
 		if reload.Equal(last) {
 			continue
 		}
 		last = reload
-		if _, rejection := l.show("wal_level"); rejection != nil { // the server has logged it
+		if _, rejection := s.show("wal_level"); rejection != nil { // the server has logged it
 			continue
 		}
-		if err := l.recordInForce(reload); err != nil {
-			l.Log.Warn("could not record the settings that are in force", "error", err)
+		if err := s.recordInForce(reload); err != nil {
+			s.Log.Warn("could not record the settings that are in force", "error", err)
 		}
-		if mode == localOnly {
-			l.endRestriction(p)
+		if s.access == localOnly {
+			s.endRestriction()
 		}
 	}
 }

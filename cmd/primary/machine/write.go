@@ -81,17 +81,25 @@ func (m *Machine) resolver(pages *pageapi.Client) *target.Resolver {
 	return &target.Resolver{Client: pages, Timeout: positionTimeout, Holder: "primary", Quiet: true, Messages: m.Output}
 }
 
+// Reach implements primary.Machine.
+func (m *Machine) Reach(ctx context.Context, pages *pageapi.Client, at pageapi.Position) (pageapi.Position, error) {
+	point, err := m.resolver(pages).Resolve(ctx, target.Spec{LSN: at.LSN.String(), Branch: fmt.Sprint(at.Branch)})
+	if err != nil {
+		return at, err
+	}
+	return pageapi.Position{Branch: at.Branch, LSN: point.LSN}, nil
+}
+
 // Write implements primary.Machine.
 func (m *Machine) Write(ctx context.Context, t *takeover.TakeOver, mountID string, at pageapi.Position) error {
 	pages, dir := t.Admin, m.dataDir(t.ID)
+	if err := m.makeRoom(); err != nil {
+		return err
+	}
 	if err := m.supervise(); err != nil {
 		return err
 	}
-	point, err := m.resolver(pages).Resolve(ctx, target.Spec{LSN: at.LSN.String(), Branch: fmt.Sprint(at.Branch)})
-	if err != nil {
-		return err
-	}
-	src, err := pages.Snapshot(ctx, pageapi.Position{Branch: at.Branch, LSN: point.LSN})
+	src, err := pages.Snapshot(ctx, at)
 	if err != nil {
 		return err
 	}
@@ -130,7 +138,10 @@ func (m *Machine) Write(ctx context.Context, t *takeover.TakeOver, mountID strin
 	}
 	m.logDirectory(tree, kept)
 	m.hasSeeded = false
-	return m.install(dir, in)
+	if err := m.install(dir, in); err != nil {
+		return err
+	}
+	return m.inDirectory(dir, func(root *os.Root) error { return m.admitClients(ctx, pages, root) })
 }
 
 // inheritAttached logs nothing for the first directory of a new database, which has nothing to inherit.

@@ -88,6 +88,6 @@ func URL(copies ...*Copy) string {
 		hosts = append(hosts, c.Address)
 	}
 	u := url.URL{Scheme: "postgresql", User: url.UserPassword("postgres", Password), Host: strings.Join(hosts, ","), Path: "/postgres"}
-	u.RawQuery = "target_session_attrs=read-write&connect_timeout=2&sslmode=disable"
+	u.RawQuery = "target_session_attrs=read-write&connect_timeout=2"
 	return u.String()
 }

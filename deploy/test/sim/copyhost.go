@@ -102,6 +102,7 @@ func (h *copyHost) start() {
 	options := primary.Options{
 		Name: h.name, Address: h.ip + serverPort, Period: primary.DefaultPeriod, Machine: p, Log: s.w.log.With("at", h.name),
 		Connect:  p.connect,
+		Monitor:  new(primary.Monitor),
 		Announce: func(primary.Announcement) {},
 	}
 	h.managed.processes.Go(func() {
@@ -424,3 +425,23 @@ func (p *copyProcess) Remove(_ context.Context, id string) error {
 func (h *copyHost) lateness() time.Duration {
 	return primary.DefaultPeriod * time.Duration(h.slowBy.Load()) / 100
 }
+
+// Reach implements primary.Machine. Write waits.
+func (p *copyProcess) Reach(_ context.Context, _ *pageapi.Client, at pageapi.Position) (pageapi.Position, error) {
+	return at, nil
+}
+
+// Probe implements primary.Server.
+func (s *copyServer) Probe(context.Context, primary.Part) error { return nil }
+
+// Certify implements primary.Server.
+func (s *copyServer) Certify(context.Context, *pageapi.Client, []string) error { return nil }
+
+// IsOpen implements primary.Server.
+func (s *copyServer) IsOpen() bool { return !s.hasExited() }
+
+// Reload implements primary.Server.
+func (s *copyServer) Reload() {}
+
+// Abort implements primary.Server.
+func (s *copyServer) Abort() {}

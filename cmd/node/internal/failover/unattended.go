@@ -124,7 +124,7 @@ func (c *Coordinator) TakeOverUnattended(ctx context.Context, req Request, claim
 	if !req.Mount || !req.KeepsLimit || req.HasTarget != (s.Primary.Order.Target.LSN != 0) {
 		return Fence{}, follow.StateErrorf("the request does not suit an unattended take-over, or the present order")
 	}
-	if err := c.checkUnattended(s, c.isAlive); err != nil {
+	if err := errors.Join(c.checkUnattended(s, c.isAlive), checkChosen(s, claim.Name)); err != nil {
 		return Fence{}, follow.StateErrorf("%v", err)
 	}
 	begin := &command.BeginTakeOver{FollowEpoch: s.Follow.Epoch, Address: claim.Address, Claim: c.withExpiry(s, claim), Order: order}
@@ -225,6 +225,15 @@ func (c *Coordinator) Order(ctx context.Context, order command.Order) error {
 	}
 	if at := order.Target; at.LSN != 0 && (!s.SameHistory(at.Branch, s.Main) || s.Named.Number(at.Branch) != nil) {
 		return follow.StateErrorf("lineage %d is a branch or of another history, so the nodes would not follow a successor there", at.Branch)
+	}
+	if at := order.Target; at.LSN != 0 && s.Horizon(s.Keeper(at.Branch, at.LSN)).Excludes(at.LSN) {
+		return follow.StateErrorf(`%s is below the horizon, so the nodes could not follow a successor there; "everpage restore" can copy that state`, at.LSN)
+	}
+	if order.To != "" {
+		var err error
+		if order.To, err = findSpare(s, order.To); err != nil {
+			return err
+		}
 	}
 	ordered := *s
 	ordered.Primary.Order = order

@@ -14,6 +14,7 @@ import (
 	"everpage/cmd/internal/keptfiles"
 	"everpage/cmd/node/internal/follow"
 	"everpage/cmd/node/internal/succession"
+	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal/pg"
 )
 
@@ -110,10 +111,9 @@ func (c *Coordinator) View(s *cluster.State, who Copy) View {
 	if c.hasHolder(s) {
 		v.Holder = &s.Primary.Lock.PrimaryCopy
 	}
-	for _, x := range s.Primary.Spares {
-		if time.Since(time.UnixMicro(x.ReportedUS)) < spareLife {
-			v.Spares = append(v.Spares, x)
-		}
+	v.Spares = currentSpares(s)
+	if v.Refusal == nil && who.Name != "" {
+		v.Refusal = checkChosen(s, who.Name)
 	}
 	if r := s.Primary.Recovery; r != nil {
 		v.Awaited = r.Awaited
@@ -170,11 +170,13 @@ func (c *Coordinator) Report(ctx context.Context, who Copy) error {
 	}
 	now := time.Now()
 	spare := command.Spare{PrimaryCopy: who.PrimaryCopy, Problem: who.Problem, Forgotten: isForgotten, ReportedUS: now.UnixMicro()}
-	switch {
+	switch lock := c.cluster.State().Primary.Lock; {
 	case isForgotten:
 		spare.Problem = forgottenServer
 	case !who.SendsWAL:
 		spare.Problem = errOldCopy.Error()
+	case lock.Address == who.Address && lock.Name != who.Name:
+		spare.Problem = fmt.Sprintf("it advertises %s, as the holder does, so clients would not find it; correct its --advertise", who.Address)
 	}
 	isCurrent := func(x command.Spare) bool {
 		return x.PrimaryCopy == who.PrimaryCopy && x.Problem == spare.Problem && now.Sub(time.UnixMicro(x.ReportedUS)).Abs() < spareRefresh
@@ -186,7 +188,8 @@ func (c *Coordinator) Report(ctx context.Context, who Copy) error {
 	return err
 }
 
-// WhyUnreachable is empty if enough nodes get the primary's WAL for its commits, or could not be expected to.
+// WhyUnreachable is empty unless commits wait for members that are well, and that the holder's mount does not reach. Only then would
+// another machine do better. A member that fails itself, or that this node cannot ask, is no evidence against the holder.
 func (c *Coordinator) WhyUnreachable(ctx context.Context) string {
 	s := c.cluster.State()
 	if fsm.QuorumStateOf(s) == fsm.QuorumUnknown && len(s.Primary.Pending.Quorum) == 0 { // no other copy could take over
@@ -200,20 +203,25 @@ func (c *Coordinator) WhyUnreachable(ctx context.Context) string {
 		return ""
 	}
 	reports := c.opt.Peers.Progress(ctx, c.cluster)
-	var failures []string
+	var unconnected []string
+	var others int // that may be streaming
 	for _, m := range quorum {
-		streams := reports[m.ID].GetFollowState() == follow.StateStreaming && reports[m.ID].FeederAddress() == ""
+		report := reports[m.ID]
 		if m.ID == c.cluster.ID() {
-			streams = c.streamsDirectly()
+			own := c.follow.Status()
+			report = &pb.NodeProgress{FollowState: own.State, FollowMessage: own.Message}
 		}
-		if !streams {
-			failures = append(failures, m.Name)
+		switch {
+		case follow.LacksSender(report.GetFollowMessage()), report.FeederAddress() != "":
+			unconnected = append(unconnected, m.Name)
+		case report.GetFollowState() == follow.StateStreaming, report == nil && c.isAlive(m):
+			others++
 		}
 	}
-	if len(quorum)-len(failures) >= quorum.Majority() {
+	if others >= quorum.Majority() || others+len(unconnected) < quorum.Majority() {
 		return ""
 	}
-	return fmt.Sprintf("commits wait for %d of %d nodes, but these do not stream: %s", quorum.Majority(), len(quorum), strings.Join(failures, ", "))
+	return fmt.Sprintf("commits wait for %d of %d nodes, but these do not stream: %s", quorum.Majority(), len(quorum), strings.Join(unconnected, ", "))
 }
 
 func (c *Coordinator) streamsDirectly() bool {

@@ -211,6 +211,9 @@ func (f *Follower) standing(s *cluster.State, w *feed) *walproto.Standing {
 
 var errNoSender = errors.New(`the mount of "everpage primary" is not connected`)
 
+// LacksSender reports whether the message of a node's status says that it only waits for the mount.
+func LacksSender(message string) bool { return message == errNoSender.Error() }
+
 // reportSender keeps the status current on a member of the quorum, until ctx ends.
 func (f *feed) reportSender(ctx context.Context) error {
 	for {

@@ -54,6 +54,12 @@ var standings = map[command.LockStanding]pb.HoldLockResponse_Standing{
 	command.LockLost:     pb.HoldLockResponse_STANDING_LOST,
 }
 
+var successions = map[failover.Succession]pb.HoldLockResponse_Succession{
+	failover.NoSuccessor: pb.HoldLockResponse_SUCCESSION_NONE,
+	failover.OwnMachine:  pb.HoldLockResponse_SUCCESSION_OWN_MACHINE,
+	failover.ReadySpare:  pb.HoldLockResponse_SUCCESSION_SPARE,
+}
+
 func copyFromWire(c *pb.PrimaryCopy) (command.PrimaryCopy, error) {
 	address, err := stream.ParseAddress(c.GetAddress())
 	if err != nil || address != c.GetAddress() || c.GetName() == "" || len(c.Name) > maxTakeOverHolder {
@@ -184,7 +190,7 @@ func (a *admin) HoldLock(ctx context.Context, req *pb.HoldLockRequest) (*pb.Hold
 		return nil, status.Error(codes.InvalidArgument, "the primary lock requires either a directory or a seed")
 	}
 	standing, ordered, err := a.n.failover.HoldLock(ctx, claim, directory, req.Seed)
-	return &pb.HoldLockResponse{Standing: standings[standing], Ordered: ordered}, adminError(err)
+	return &pb.HoldLockResponse{Standing: standings[standing], Ordered: ordered, Succession: successions[a.n.failover.Succession()]}, adminError(err)
 }
 
 // ReleaseLock implements pb.AdminServiceServer.
@@ -198,6 +204,23 @@ func (a *admin) ReleaseLock(ctx context.Context, req *pb.ReleaseLockRequest) (*p
 // AttachHolder implements pb.AdminServiceServer.
 func (a *admin) AttachHolder(ctx context.Context, req *pb.AttachHolderRequest) (*pb.AttachHolderResponse, error) {
 	return &pb.AttachHolderResponse{}, adminError(a.n.failover.AttachSeed(ctx, req.Tenure, req.Password))
+}
+
+// IssueServerCertificate implements pb.AdminServiceServer.
+func (a *admin) IssueServerCertificate(_ context.Context, req *pb.IssueEndpointCertificateRequest) (*pb.IssueCertificateResponse, error) {
+	secrets := a.n.opt.Keys.Secrets()
+	if secrets == nil {
+		return &pb.IssueCertificateResponse{}, nil
+	}
+	public, err := pki.RequestedKey(req.Request)
+	if err != nil {
+		return nil, status.Errorf(codes.InvalidArgument, "invalid certificate request: %v", err)
+	}
+	issued, err := secrets.IssueServer(req.Hosts, public, time.Now())
+	if err != nil {
+		return nil, status.Error(codes.InvalidArgument, err.Error())
+	}
+	return &pb.IssueCertificateResponse{Certificate: issued.Raw}, nil
 }
 
 // HandOver implements pb.AdminServiceServer.
@@ -215,6 +238,14 @@ func (a *admin) OrderFailover(ctx context.Context, req *pb.OrderFailoverRequest)
 	if err := a.n.cluster.ReadBarrier(ctx); err != nil {
 		return nil, adminError(err)
 	}
+	if req.Suspend {
+		return &pb.OrderFailoverResponse{}, adminError(a.n.failover.Suspend(ctx, true))
+	}
+	if req.Order == nil && a.n.cluster.State().Primary.Suspended {
+		if err := a.n.failover.Suspend(ctx, false); err != nil {
+			return nil, adminError(err)
+		}
+	}
 	order, err := a.n.orderFromWire(ctx, req.Order)
 	if err != nil {
 		return nil, err
@@ -229,13 +260,13 @@ func (n *Services) orderFromWire(ctx context.Context, o *pb.FailoverOrder) (comm
 	case o.Id == "" || len(o.Id) > maxTenure:
 		return command.Order{}, status.Error(codes.InvalidArgument, "invalid ID of an order")
 	case o.Lsn == 0:
-		return command.Order{ID: o.Id, Force: o.Force, DiscardUnlogged: o.DiscardUnlogged}, nil
+		return command.Order{ID: o.Id, Force: o.Force, DiscardUnlogged: o.DiscardUnlogged, To: o.To}, nil
 	}
 	at, err := n.pages.Position(ctx, pageapi.Position{Branch: o.Branch, LSN: pg.LSN(o.Lsn)}, resolveWait)
 	if err != nil {
 		return command.Order{}, pageapi.StatusError(err)
 	}
-	return command.Order{ID: o.Id, Force: true, Target: command.Position{Branch: at.Branch, LSN: at.LSN}}, nil
+	return command.Order{ID: o.Id, Force: true, To: o.To, Target: command.Position{Branch: at.Branch, LSN: at.LSN}}, nil
 }
 
 // PrimaryStatus returns nil unless "everpage primary" runs the source's primary, or is about to.
@@ -247,7 +278,7 @@ func (n *Services) PrimaryStatus(s *cluster.State) *pb.PrimaryStatus {
 	}
 	st := &pb.PrimaryStatus{
 		View: viewToWire(n.failover.View(s, failover.Copy{SendsWAL: true})), Setting: p.Quorum.String(), QuorumChanges: len(p.Former) > 0,
-		SendsWal: s.Follow.Sender != "",
+		SendsWal: s.Follow.Sender != "", Suspended: p.Suspended,
 	}
 	if _, progress := n.follow.SenderProgress(); progress != nil {
 		st.OverriddenWalLevel = progress.OverriddenWALLevel

@@ -36,8 +36,11 @@ func (a *admin) MakePrimaryToken(ctx context.Context, req *pb.MakePrimaryTokenRe
 		return nil, err
 	}
 	now := time.Now()
-	token := secrets.NewToken(now)
+	token := secrets.NewLastingToken(now)
 	listed := command.Certificate{Serial: token.Hash(), Name: req.Name, Role: string(pki.Primary), Expires: now.Add(longestLife).Unix(), Sources: req.Source}
+	if a.n.cluster.State().Format >= fsm.SenderFormat {
+		listed.Authority = pki.Fingerprint(secrets.Authorities[0].Certificate)
+	}
 	if err := a.n.recordCertificate(ctx, listed); err != nil {
 		return nil, adminError(err)
 	}

@@ -194,7 +194,12 @@ func (n *Services) recordCertificate(ctx context.Context, c command.Certificate)
 func (a *admin) ListCertificates(context.Context, *pb.ListCertificatesRequest) (*pb.ListCertificatesResponse, error) {
 	resp := &pb.ListCertificatesResponse{}
 	for _, c := range a.n.cluster.State().Security.Certificates {
-		resp.Certificates = append(resp.Certificates, &pb.Certificate{Serial: c.Serial, Name: c.Name, Role: c.Role, Expires: c.Expires, Revoked: c.Revoked, Sources: strings.Fields(c.Sources), Quota: uint32(c.Quota)})
+		if secrets := a.n.opt.Keys.Secrets(); secrets != nil && c.Role == string(pki.Primary) {
+			c.Expires = secrets.EndOfToken(c.Authority, time.Unix(c.Expires, 0)).Unix()
+		}
+		resp.Certificates = append(resp.Certificates, &pb.Certificate{
+			Serial: c.Serial, Name: c.Name, Role: c.Role, Expires: c.Expires, Revoked: c.Revoked, Sources: strings.Fields(c.Sources), Quota: uint32(c.Quota),
+		})
 	}
 	return resp, nil
 }

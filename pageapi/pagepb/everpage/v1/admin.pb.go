@@ -7963,7 +7963,7 @@ const file_everpage_v1_admin_proto_rawDesc = "" +
 	"\x05hosts\x18\x02 \x03(\tR\x05hosts\"\x18\n" +
 	"\x16ListAuthoritiesRequest\";\n" +
 	"\x17ListAuthoritiesResponse\x12 \n" +
-	"\vauthorities\x18\x01 \x03(\fR\vauthorities2\xf9\"\n" +
+	"\vauthorities\x18\x01 \x03(\fR\vauthorities2\xe8#\n" +
 	"\fAdminService\x12A\n" +
 	"\x06Attach\x12\x1a.everpage.v1.AttachRequest\x1a\x1b.everpage.v1.AttachResponse\x12A\n" +
 	"\x06Detach\x12\x1a.everpage.v1.DetachRequest\x1a\x1b.everpage.v1.DetachResponse\x12M\n" +
@@ -7975,7 +7975,8 @@ const file_everpage_v1_admin_proto_rawDesc = "" +
 	"\fWatchPrimary\x12 .everpage.v1.WatchPrimaryRequest\x1a\x18.everpage.v1.PrimaryView\x12G\n" +
 	"\bHoldLock\x12\x1c.everpage.v1.HoldLockRequest\x1a\x1d.everpage.v1.HoldLockResponse\x12P\n" +
 	"\vReleaseLock\x12\x1f.everpage.v1.ReleaseLockRequest\x1a .everpage.v1.ReleaseLockResponse\x12S\n" +
-	"\fAttachHolder\x12 .everpage.v1.AttachHolderRequest\x1a!.everpage.v1.AttachHolderResponse\x12S\n" +
+	"\fAttachHolder\x12 .everpage.v1.AttachHolderRequest\x1a!.everpage.v1.AttachHolderResponse\x12m\n" +
+	"\x16IssueServerCertificate\x12,.everpage.v1.IssueEndpointCertificateRequest\x1a%.everpage.v1.IssueCertificateResponse\x12S\n" +
 	"\fPutKeptChunk\x12 .everpage.v1.PutKeptChunkRequest\x1a!.everpage.v1.PutKeptChunkResponse\x12S\n" +
 	"\fGetKeptChunk\x12 .everpage.v1.GetKeptChunkRequest\x1a!.everpage.v1.GetKeptChunkResponse\x12S\n" +
 	"\fPutKeptFiles\x12 .everpage.v1.PutKeptFilesRequest\x1a!.everpage.v1.PutKeptFilesResponse\x12S\n" +
@@ -8249,107 +8250,109 @@ var file_everpage_v1_admin_proto_depIdxs = []int32{
 	113, // 62: everpage.v1.AdminService.HoldLock:input_type -> everpage.v1.HoldLockRequest
 	114, // 63: everpage.v1.AdminService.ReleaseLock:input_type -> everpage.v1.ReleaseLockRequest
 	115, // 64: everpage.v1.AdminService.AttachHolder:input_type -> everpage.v1.AttachHolderRequest
-	116, // 65: everpage.v1.AdminService.PutKeptChunk:input_type -> everpage.v1.PutKeptChunkRequest
-	117, // 66: everpage.v1.AdminService.GetKeptChunk:input_type -> everpage.v1.GetKeptChunkRequest
-	118, // 67: everpage.v1.AdminService.PutKeptFiles:input_type -> everpage.v1.PutKeptFilesRequest
-	119, // 68: everpage.v1.AdminService.GetKeptFiles:input_type -> everpage.v1.GetKeptFilesRequest
-	120, // 69: everpage.v1.AdminService.HandOver:input_type -> everpage.v1.HandOverRequest
-	121, // 70: everpage.v1.AdminService.ConfirmRecovery:input_type -> everpage.v1.ConfirmRecoveryRequest
-	122, // 71: everpage.v1.AdminService.OrderFailover:input_type -> everpage.v1.OrderFailoverRequest
-	123, // 72: everpage.v1.AdminService.MakePrimaryToken:input_type -> everpage.v1.MakePrimaryTokenRequest
-	124, // 73: everpage.v1.AdminService.RedeemPrimaryToken:input_type -> everpage.v1.RedeemPrimaryTokenRequest
-	17,  // 74: everpage.v1.AdminService.DropHistory:input_type -> everpage.v1.DropHistoryRequest
-	22,  // 75: everpage.v1.AdminService.Status:input_type -> everpage.v1.StatusRequest
-	45,  // 76: everpage.v1.AdminService.Info:input_type -> everpage.v1.InfoRequest
-	55,  // 77: everpage.v1.AdminService.ReserveTimeline:input_type -> everpage.v1.ReserveTimelineRequest
-	28,  // 78: everpage.v1.AdminService.ReportMount:input_type -> everpage.v1.ReportMountRequest
-	32,  // 79: everpage.v1.AdminService.ReleaseMount:input_type -> everpage.v1.ReleaseMountRequest
-	33,  // 80: everpage.v1.AdminService.CheckMount:input_type -> everpage.v1.CheckMountRequest
-	30,  // 81: everpage.v1.AdminService.WatchMount:input_type -> everpage.v1.WatchMountRequest
-	35,  // 82: everpage.v1.AdminService.PutFreeSpace:input_type -> everpage.v1.PutFreeSpaceRequest
-	37,  // 83: everpage.v1.AdminService.GetFreeSpace:input_type -> everpage.v1.GetFreeSpaceRequest
-	57,  // 84: everpage.v1.AdminService.ReadTail:input_type -> everpage.v1.ReadTailRequest
-	59,  // 85: everpage.v1.AdminService.ReadWALFile:input_type -> everpage.v1.ReadWALFileRequest
-	53,  // 86: everpage.v1.AdminService.Check:input_type -> everpage.v1.CheckRequest
-	42,  // 87: everpage.v1.AdminService.Repair:input_type -> everpage.v1.RepairRequest
-	61,  // 88: everpage.v1.AdminService.SetNode:input_type -> everpage.v1.SetNodeRequest
-	63,  // 89: everpage.v1.AdminService.ListShards:input_type -> everpage.v1.ListShardsRequest
-	67,  // 90: everpage.v1.AdminService.MoveShard:input_type -> everpage.v1.MoveShardRequest
-	69,  // 91: everpage.v1.AdminService.SetCluster:input_type -> everpage.v1.SetClusterRequest
-	20,  // 92: everpage.v1.AdminService.ForgetServer:input_type -> everpage.v1.ForgetServerRequest
-	71,  // 93: everpage.v1.AdminService.ListChunks:input_type -> everpage.v1.ListChunksRequest
-	75,  // 94: everpage.v1.AdminService.MoveChunk:input_type -> everpage.v1.MoveChunkRequest
-	77,  // 95: everpage.v1.AdminService.MakeToken:input_type -> everpage.v1.MakeTokenRequest
-	79,  // 96: everpage.v1.AdminService.IssueCertificate:input_type -> everpage.v1.IssueCertificateRequest
-	98,  // 97: everpage.v1.AdminService.IssueEndpointCertificate:input_type -> everpage.v1.IssueEndpointCertificateRequest
-	99,  // 98: everpage.v1.AdminService.ListAuthorities:input_type -> everpage.v1.ListAuthoritiesRequest
-	81,  // 99: everpage.v1.AdminService.ListCertificates:input_type -> everpage.v1.ListCertificatesRequest
-	84,  // 100: everpage.v1.AdminService.RevokeCertificate:input_type -> everpage.v1.RevokeCertificateRequest
-	86,  // 101: everpage.v1.AdminService.RotateSecrets:input_type -> everpage.v1.RotateSecretsRequest
-	48,  // 102: everpage.v1.AdminService.ReportProof:input_type -> everpage.v1.ReportProofRequest
-	0,   // 103: everpage.v1.AdminService.Activity:input_type -> everpage.v1.ActivityRequest
-	88,  // 104: everpage.v1.AdminService.ListNotable:input_type -> everpage.v1.ListNotableRequest
-	94,  // 105: everpage.v1.AdminService.ListWrites:input_type -> everpage.v1.ListWritesRequest
-	125, // 106: everpage.v1.AdminService.AddSource:input_type -> everpage.v1.AddSourceRequest
-	126, // 107: everpage.v1.AdminService.ListSources:input_type -> everpage.v1.ListSourcesRequest
-	127, // 108: everpage.v1.AdminService.RemoveSource:input_type -> everpage.v1.RemoveSourceRequest
-	6,   // 109: everpage.v1.AdminService.Attach:output_type -> everpage.v1.AttachResponse
-	19,  // 110: everpage.v1.AdminService.Detach:output_type -> everpage.v1.DetachResponse
-	6,   // 111: everpage.v1.AdminService.AcceptServer:output_type -> everpage.v1.AttachResponse
-	10,  // 112: everpage.v1.AdminService.TakeOver:output_type -> everpage.v1.TakeOverResponse
-	10,  // 113: everpage.v1.AdminService.CheckTakeOver:output_type -> everpage.v1.TakeOverResponse
-	13,  // 114: everpage.v1.AdminService.ConfirmTakeOver:output_type -> everpage.v1.TakeOverOutcome
-	13,  // 115: everpage.v1.AdminService.GiveBack:output_type -> everpage.v1.TakeOverOutcome
-	128, // 116: everpage.v1.AdminService.WatchPrimary:output_type -> everpage.v1.PrimaryView
-	129, // 117: everpage.v1.AdminService.HoldLock:output_type -> everpage.v1.HoldLockResponse
-	130, // 118: everpage.v1.AdminService.ReleaseLock:output_type -> everpage.v1.ReleaseLockResponse
-	131, // 119: everpage.v1.AdminService.AttachHolder:output_type -> everpage.v1.AttachHolderResponse
-	132, // 120: everpage.v1.AdminService.PutKeptChunk:output_type -> everpage.v1.PutKeptChunkResponse
-	133, // 121: everpage.v1.AdminService.GetKeptChunk:output_type -> everpage.v1.GetKeptChunkResponse
-	134, // 122: everpage.v1.AdminService.PutKeptFiles:output_type -> everpage.v1.PutKeptFilesResponse
-	135, // 123: everpage.v1.AdminService.GetKeptFiles:output_type -> everpage.v1.GetKeptFilesResponse
-	136, // 124: everpage.v1.AdminService.HandOver:output_type -> everpage.v1.HandOverResponse
-	137, // 125: everpage.v1.AdminService.ConfirmRecovery:output_type -> everpage.v1.ConfirmRecoveryResponse
-	138, // 126: everpage.v1.AdminService.OrderFailover:output_type -> everpage.v1.OrderFailoverResponse
-	78,  // 127: everpage.v1.AdminService.MakePrimaryToken:output_type -> everpage.v1.MakeTokenResponse
-	80,  // 128: everpage.v1.AdminService.RedeemPrimaryToken:output_type -> everpage.v1.IssueCertificateResponse
-	18,  // 129: everpage.v1.AdminService.DropHistory:output_type -> everpage.v1.DropHistoryResponse
-	23,  // 130: everpage.v1.AdminService.Status:output_type -> everpage.v1.StatusResponse
-	46,  // 131: everpage.v1.AdminService.Info:output_type -> everpage.v1.InfoResponse
-	56,  // 132: everpage.v1.AdminService.ReserveTimeline:output_type -> everpage.v1.ReserveTimelineResponse
-	34,  // 133: everpage.v1.AdminService.ReportMount:output_type -> everpage.v1.MountResponse
-	34,  // 134: everpage.v1.AdminService.ReleaseMount:output_type -> everpage.v1.MountResponse
-	34,  // 135: everpage.v1.AdminService.CheckMount:output_type -> everpage.v1.MountResponse
-	31,  // 136: everpage.v1.AdminService.WatchMount:output_type -> everpage.v1.MountStanding
-	36,  // 137: everpage.v1.AdminService.PutFreeSpace:output_type -> everpage.v1.PutFreeSpaceResponse
-	38,  // 138: everpage.v1.AdminService.GetFreeSpace:output_type -> everpage.v1.GetFreeSpaceResponse
-	58,  // 139: everpage.v1.AdminService.ReadTail:output_type -> everpage.v1.ReadTailResponse
-	60,  // 140: everpage.v1.AdminService.ReadWALFile:output_type -> everpage.v1.ReadWALFileResponse
-	54,  // 141: everpage.v1.AdminService.Check:output_type -> everpage.v1.CheckResponse
-	43,  // 142: everpage.v1.AdminService.Repair:output_type -> everpage.v1.RepairResponse
-	62,  // 143: everpage.v1.AdminService.SetNode:output_type -> everpage.v1.SetNodeResponse
-	64,  // 144: everpage.v1.AdminService.ListShards:output_type -> everpage.v1.ListShardsResponse
-	68,  // 145: everpage.v1.AdminService.MoveShard:output_type -> everpage.v1.MoveShardResponse
-	70,  // 146: everpage.v1.AdminService.SetCluster:output_type -> everpage.v1.SetClusterResponse
-	21,  // 147: everpage.v1.AdminService.ForgetServer:output_type -> everpage.v1.ForgetServerResponse
-	73,  // 148: everpage.v1.AdminService.ListChunks:output_type -> everpage.v1.ListChunksResponse
-	76,  // 149: everpage.v1.AdminService.MoveChunk:output_type -> everpage.v1.MoveChunkResponse
-	78,  // 150: everpage.v1.AdminService.MakeToken:output_type -> everpage.v1.MakeTokenResponse
-	80,  // 151: everpage.v1.AdminService.IssueCertificate:output_type -> everpage.v1.IssueCertificateResponse
-	80,  // 152: everpage.v1.AdminService.IssueEndpointCertificate:output_type -> everpage.v1.IssueCertificateResponse
-	100, // 153: everpage.v1.AdminService.ListAuthorities:output_type -> everpage.v1.ListAuthoritiesResponse
-	82,  // 154: everpage.v1.AdminService.ListCertificates:output_type -> everpage.v1.ListCertificatesResponse
-	85,  // 155: everpage.v1.AdminService.RevokeCertificate:output_type -> everpage.v1.RevokeCertificateResponse
-	87,  // 156: everpage.v1.AdminService.RotateSecrets:output_type -> everpage.v1.RotateSecretsResponse
-	49,  // 157: everpage.v1.AdminService.ReportProof:output_type -> everpage.v1.ReportProofResponse
-	1,   // 158: everpage.v1.AdminService.Activity:output_type -> everpage.v1.ActivityResponse
-	89,  // 159: everpage.v1.AdminService.ListNotable:output_type -> everpage.v1.ListNotableResponse
-	95,  // 160: everpage.v1.AdminService.ListWrites:output_type -> everpage.v1.ListWritesResponse
-	6,   // 161: everpage.v1.AdminService.AddSource:output_type -> everpage.v1.AttachResponse
-	139, // 162: everpage.v1.AdminService.ListSources:output_type -> everpage.v1.ListSourcesResponse
-	140, // 163: everpage.v1.AdminService.RemoveSource:output_type -> everpage.v1.RemoveSourceResponse
-	109, // [109:164] is the sub-list for method output_type
-	54,  // [54:109] is the sub-list for method input_type
+	98,  // 65: everpage.v1.AdminService.IssueServerCertificate:input_type -> everpage.v1.IssueEndpointCertificateRequest
+	116, // 66: everpage.v1.AdminService.PutKeptChunk:input_type -> everpage.v1.PutKeptChunkRequest
+	117, // 67: everpage.v1.AdminService.GetKeptChunk:input_type -> everpage.v1.GetKeptChunkRequest
+	118, // 68: everpage.v1.AdminService.PutKeptFiles:input_type -> everpage.v1.PutKeptFilesRequest
+	119, // 69: everpage.v1.AdminService.GetKeptFiles:input_type -> everpage.v1.GetKeptFilesRequest
+	120, // 70: everpage.v1.AdminService.HandOver:input_type -> everpage.v1.HandOverRequest
+	121, // 71: everpage.v1.AdminService.ConfirmRecovery:input_type -> everpage.v1.ConfirmRecoveryRequest
+	122, // 72: everpage.v1.AdminService.OrderFailover:input_type -> everpage.v1.OrderFailoverRequest
+	123, // 73: everpage.v1.AdminService.MakePrimaryToken:input_type -> everpage.v1.MakePrimaryTokenRequest
+	124, // 74: everpage.v1.AdminService.RedeemPrimaryToken:input_type -> everpage.v1.RedeemPrimaryTokenRequest
+	17,  // 75: everpage.v1.AdminService.DropHistory:input_type -> everpage.v1.DropHistoryRequest
+	22,  // 76: everpage.v1.AdminService.Status:input_type -> everpage.v1.StatusRequest
+	45,  // 77: everpage.v1.AdminService.Info:input_type -> everpage.v1.InfoRequest
+	55,  // 78: everpage.v1.AdminService.ReserveTimeline:input_type -> everpage.v1.ReserveTimelineRequest
+	28,  // 79: everpage.v1.AdminService.ReportMount:input_type -> everpage.v1.ReportMountRequest
+	32,  // 80: everpage.v1.AdminService.ReleaseMount:input_type -> everpage.v1.ReleaseMountRequest
+	33,  // 81: everpage.v1.AdminService.CheckMount:input_type -> everpage.v1.CheckMountRequest
+	30,  // 82: everpage.v1.AdminService.WatchMount:input_type -> everpage.v1.WatchMountRequest
+	35,  // 83: everpage.v1.AdminService.PutFreeSpace:input_type -> everpage.v1.PutFreeSpaceRequest
+	37,  // 84: everpage.v1.AdminService.GetFreeSpace:input_type -> everpage.v1.GetFreeSpaceRequest
+	57,  // 85: everpage.v1.AdminService.ReadTail:input_type -> everpage.v1.ReadTailRequest
+	59,  // 86: everpage.v1.AdminService.ReadWALFile:input_type -> everpage.v1.ReadWALFileRequest
+	53,  // 87: everpage.v1.AdminService.Check:input_type -> everpage.v1.CheckRequest
+	42,  // 88: everpage.v1.AdminService.Repair:input_type -> everpage.v1.RepairRequest
+	61,  // 89: everpage.v1.AdminService.SetNode:input_type -> everpage.v1.SetNodeRequest
+	63,  // 90: everpage.v1.AdminService.ListShards:input_type -> everpage.v1.ListShardsRequest
+	67,  // 91: everpage.v1.AdminService.MoveShard:input_type -> everpage.v1.MoveShardRequest
+	69,  // 92: everpage.v1.AdminService.SetCluster:input_type -> everpage.v1.SetClusterRequest
+	20,  // 93: everpage.v1.AdminService.ForgetServer:input_type -> everpage.v1.ForgetServerRequest
+	71,  // 94: everpage.v1.AdminService.ListChunks:input_type -> everpage.v1.ListChunksRequest
+	75,  // 95: everpage.v1.AdminService.MoveChunk:input_type -> everpage.v1.MoveChunkRequest
+	77,  // 96: everpage.v1.AdminService.MakeToken:input_type -> everpage.v1.MakeTokenRequest
+	79,  // 97: everpage.v1.AdminService.IssueCertificate:input_type -> everpage.v1.IssueCertificateRequest
+	98,  // 98: everpage.v1.AdminService.IssueEndpointCertificate:input_type -> everpage.v1.IssueEndpointCertificateRequest
+	99,  // 99: everpage.v1.AdminService.ListAuthorities:input_type -> everpage.v1.ListAuthoritiesRequest
+	81,  // 100: everpage.v1.AdminService.ListCertificates:input_type -> everpage.v1.ListCertificatesRequest
+	84,  // 101: everpage.v1.AdminService.RevokeCertificate:input_type -> everpage.v1.RevokeCertificateRequest
+	86,  // 102: everpage.v1.AdminService.RotateSecrets:input_type -> everpage.v1.RotateSecretsRequest
+	48,  // 103: everpage.v1.AdminService.ReportProof:input_type -> everpage.v1.ReportProofRequest
+	0,   // 104: everpage.v1.AdminService.Activity:input_type -> everpage.v1.ActivityRequest
+	88,  // 105: everpage.v1.AdminService.ListNotable:input_type -> everpage.v1.ListNotableRequest
+	94,  // 106: everpage.v1.AdminService.ListWrites:input_type -> everpage.v1.ListWritesRequest
+	125, // 107: everpage.v1.AdminService.AddSource:input_type -> everpage.v1.AddSourceRequest
+	126, // 108: everpage.v1.AdminService.ListSources:input_type -> everpage.v1.ListSourcesRequest
+	127, // 109: everpage.v1.AdminService.RemoveSource:input_type -> everpage.v1.RemoveSourceRequest
+	6,   // 110: everpage.v1.AdminService.Attach:output_type -> everpage.v1.AttachResponse
+	19,  // 111: everpage.v1.AdminService.Detach:output_type -> everpage.v1.DetachResponse
+	6,   // 112: everpage.v1.AdminService.AcceptServer:output_type -> everpage.v1.AttachResponse
+	10,  // 113: everpage.v1.AdminService.TakeOver:output_type -> everpage.v1.TakeOverResponse
+	10,  // 114: everpage.v1.AdminService.CheckTakeOver:output_type -> everpage.v1.TakeOverResponse
+	13,  // 115: everpage.v1.AdminService.ConfirmTakeOver:output_type -> everpage.v1.TakeOverOutcome
+	13,  // 116: everpage.v1.AdminService.GiveBack:output_type -> everpage.v1.TakeOverOutcome
+	128, // 117: everpage.v1.AdminService.WatchPrimary:output_type -> everpage.v1.PrimaryView
+	129, // 118: everpage.v1.AdminService.HoldLock:output_type -> everpage.v1.HoldLockResponse
+	130, // 119: everpage.v1.AdminService.ReleaseLock:output_type -> everpage.v1.ReleaseLockResponse
+	131, // 120: everpage.v1.AdminService.AttachHolder:output_type -> everpage.v1.AttachHolderResponse
+	80,  // 121: everpage.v1.AdminService.IssueServerCertificate:output_type -> everpage.v1.IssueCertificateResponse
+	132, // 122: everpage.v1.AdminService.PutKeptChunk:output_type -> everpage.v1.PutKeptChunkResponse
+	133, // 123: everpage.v1.AdminService.GetKeptChunk:output_type -> everpage.v1.GetKeptChunkResponse
+	134, // 124: everpage.v1.AdminService.PutKeptFiles:output_type -> everpage.v1.PutKeptFilesResponse
+	135, // 125: everpage.v1.AdminService.GetKeptFiles:output_type -> everpage.v1.GetKeptFilesResponse
+	136, // 126: everpage.v1.AdminService.HandOver:output_type -> everpage.v1.HandOverResponse
+	137, // 127: everpage.v1.AdminService.ConfirmRecovery:output_type -> everpage.v1.ConfirmRecoveryResponse
+	138, // 128: everpage.v1.AdminService.OrderFailover:output_type -> everpage.v1.OrderFailoverResponse
+	78,  // 129: everpage.v1.AdminService.MakePrimaryToken:output_type -> everpage.v1.MakeTokenResponse
+	80,  // 130: everpage.v1.AdminService.RedeemPrimaryToken:output_type -> everpage.v1.IssueCertificateResponse
+	18,  // 131: everpage.v1.AdminService.DropHistory:output_type -> everpage.v1.DropHistoryResponse
+	23,  // 132: everpage.v1.AdminService.Status:output_type -> everpage.v1.StatusResponse
+	46,  // 133: everpage.v1.AdminService.Info:output_type -> everpage.v1.InfoResponse
+	56,  // 134: everpage.v1.AdminService.ReserveTimeline:output_type -> everpage.v1.ReserveTimelineResponse
+	34,  // 135: everpage.v1.AdminService.ReportMount:output_type -> everpage.v1.MountResponse
+	34,  // 136: everpage.v1.AdminService.ReleaseMount:output_type -> everpage.v1.MountResponse
+	34,  // 137: everpage.v1.AdminService.CheckMount:output_type -> everpage.v1.MountResponse
+	31,  // 138: everpage.v1.AdminService.WatchMount:output_type -> everpage.v1.MountStanding
+	36,  // 139: everpage.v1.AdminService.PutFreeSpace:output_type -> everpage.v1.PutFreeSpaceResponse
+	38,  // 140: everpage.v1.AdminService.GetFreeSpace:output_type -> everpage.v1.GetFreeSpaceResponse
+	58,  // 141: everpage.v1.AdminService.ReadTail:output_type -> everpage.v1.ReadTailResponse
+	60,  // 142: everpage.v1.AdminService.ReadWALFile:output_type -> everpage.v1.ReadWALFileResponse
+	54,  // 143: everpage.v1.AdminService.Check:output_type -> everpage.v1.CheckResponse
+	43,  // 144: everpage.v1.AdminService.Repair:output_type -> everpage.v1.RepairResponse
+	62,  // 145: everpage.v1.AdminService.SetNode:output_type -> everpage.v1.SetNodeResponse
+	64,  // 146: everpage.v1.AdminService.ListShards:output_type -> everpage.v1.ListShardsResponse
+	68,  // 147: everpage.v1.AdminService.MoveShard:output_type -> everpage.v1.MoveShardResponse
+	70,  // 148: everpage.v1.AdminService.SetCluster:output_type -> everpage.v1.SetClusterResponse
+	21,  // 149: everpage.v1.AdminService.ForgetServer:output_type -> everpage.v1.ForgetServerResponse
+	73,  // 150: everpage.v1.AdminService.ListChunks:output_type -> everpage.v1.ListChunksResponse
+	76,  // 151: everpage.v1.AdminService.MoveChunk:output_type -> everpage.v1.MoveChunkResponse
+	78,  // 152: everpage.v1.AdminService.MakeToken:output_type -> everpage.v1.MakeTokenResponse
+	80,  // 153: everpage.v1.AdminService.IssueCertificate:output_type -> everpage.v1.IssueCertificateResponse
+	80,  // 154: everpage.v1.AdminService.IssueEndpointCertificate:output_type -> everpage.v1.IssueCertificateResponse
+	100, // 155: everpage.v1.AdminService.ListAuthorities:output_type -> everpage.v1.ListAuthoritiesResponse
+	82,  // 156: everpage.v1.AdminService.ListCertificates:output_type -> everpage.v1.ListCertificatesResponse
+	85,  // 157: everpage.v1.AdminService.RevokeCertificate:output_type -> everpage.v1.RevokeCertificateResponse
+	87,  // 158: everpage.v1.AdminService.RotateSecrets:output_type -> everpage.v1.RotateSecretsResponse
+	49,  // 159: everpage.v1.AdminService.ReportProof:output_type -> everpage.v1.ReportProofResponse
+	1,   // 160: everpage.v1.AdminService.Activity:output_type -> everpage.v1.ActivityResponse
+	89,  // 161: everpage.v1.AdminService.ListNotable:output_type -> everpage.v1.ListNotableResponse
+	95,  // 162: everpage.v1.AdminService.ListWrites:output_type -> everpage.v1.ListWritesResponse
+	6,   // 163: everpage.v1.AdminService.AddSource:output_type -> everpage.v1.AttachResponse
+	139, // 164: everpage.v1.AdminService.ListSources:output_type -> everpage.v1.ListSourcesResponse
+	140, // 165: everpage.v1.AdminService.RemoveSource:output_type -> everpage.v1.RemoveSourceResponse
+	110, // [110:166] is the sub-list for method output_type
+	54,  // [54:110] is the sub-list for method input_type
 	54,  // [54:54] is the sub-list for extension type_name
 	54,  // [54:54] is the sub-list for extension extendee
 	0,   // [0:54] is the sub-list for field type_name

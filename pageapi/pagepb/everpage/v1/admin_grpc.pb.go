@@ -29,6 +29,7 @@ const (
 	AdminService_HoldLock_FullMethodName                 = "/everpage.v1.AdminService/HoldLock"
 	AdminService_ReleaseLock_FullMethodName              = "/everpage.v1.AdminService/ReleaseLock"
 	AdminService_AttachHolder_FullMethodName             = "/everpage.v1.AdminService/AttachHolder"
+	AdminService_IssueServerCertificate_FullMethodName   = "/everpage.v1.AdminService/IssueServerCertificate"
 	AdminService_PutKeptChunk_FullMethodName             = "/everpage.v1.AdminService/PutKeptChunk"
 	AdminService_GetKeptChunk_FullMethodName             = "/everpage.v1.AdminService/GetKeptChunk"
 	AdminService_PutKeptFiles_FullMethodName             = "/everpage.v1.AdminService/PutKeptFiles"
@@ -102,6 +103,8 @@ type AdminServiceClient interface {
 	ReleaseLock(ctx context.Context, in *ReleaseLockRequest, opts ...grpc.CallOption) (*ReleaseLockResponse, error)
 	// AttachHolder attaches the seed of a new database.
 	AttachHolder(ctx context.Context, in *AttachHolderRequest, opts ...grpc.CallOption) (*AttachHolderResponse, error)
+	// IssueServerCertificate issues the certificate of the primary's PostgreSQL server. It has none if the cluster has no certificates.
+	IssueServerCertificate(ctx context.Context, in *IssueEndpointCertificateRequest, opts ...grpc.CallOption) (*IssueCertificateResponse, error)
 	// PutKeptChunk stores a piece of the primary's kept files on this host.
 	PutKeptChunk(ctx context.Context, in *PutKeptChunkRequest, opts ...grpc.CallOption) (*PutKeptChunkResponse, error)
 	// GetKeptChunk returns it.
@@ -301,6 +304,16 @@ func (c *adminServiceClient) AttachHolder(ctx context.Context, in *AttachHolderR
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(AttachHolderResponse)
 	err := c.cc.Invoke(ctx, AdminService_AttachHolder_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *adminServiceClient) IssueServerCertificate(ctx context.Context, in *IssueEndpointCertificateRequest, opts ...grpc.CallOption) (*IssueCertificateResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(IssueCertificateResponse)
+	err := c.cc.Invoke(ctx, AdminService_IssueServerCertificate_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -804,6 +817,8 @@ type AdminServiceServer interface {
 	ReleaseLock(context.Context, *ReleaseLockRequest) (*ReleaseLockResponse, error)
 	// AttachHolder attaches the seed of a new database.
 	AttachHolder(context.Context, *AttachHolderRequest) (*AttachHolderResponse, error)
+	// IssueServerCertificate issues the certificate of the primary's PostgreSQL server. It has none if the cluster has no certificates.
+	IssueServerCertificate(context.Context, *IssueEndpointCertificateRequest) (*IssueCertificateResponse, error)
 	// PutKeptChunk stores a piece of the primary's kept files on this host.
 	PutKeptChunk(context.Context, *PutKeptChunkRequest) (*PutKeptChunkResponse, error)
 	// GetKeptChunk returns it.
@@ -931,6 +946,9 @@ func (UnimplementedAdminServiceServer) ReleaseLock(context.Context, *ReleaseLock
 }
 func (UnimplementedAdminServiceServer) AttachHolder(context.Context, *AttachHolderRequest) (*AttachHolderResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method AttachHolder not implemented")
+}
+func (UnimplementedAdminServiceServer) IssueServerCertificate(context.Context, *IssueEndpointCertificateRequest) (*IssueCertificateResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method IssueServerCertificate not implemented")
 }
 func (UnimplementedAdminServiceServer) PutKeptChunk(context.Context, *PutKeptChunkRequest) (*PutKeptChunkResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method PutKeptChunk not implemented")
@@ -1279,6 +1297,24 @@ func _AdminService_AttachHolder_Handler(srv interface{}, ctx context.Context, de
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(AdminServiceServer).AttachHolder(ctx, req.(*AttachHolderRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _AdminService_IssueServerCertificate_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(IssueEndpointCertificateRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AdminServiceServer).IssueServerCertificate(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: AdminService_IssueServerCertificate_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AdminServiceServer).IssueServerCertificate(ctx, req.(*IssueEndpointCertificateRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -2093,6 +2129,10 @@ var AdminService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "AttachHolder",
 			Handler:    _AdminService_AttachHolder_Handler,
+		},
+		{
+			MethodName: "IssueServerCertificate",
+			Handler:    _AdminService_IssueServerCertificate_Handler,
 		},
 		{
 			MethodName: "PutKeptChunk",

@@ -173,6 +173,55 @@ func (HoldLockResponse_Standing) EnumDescriptor() ([]byte, []int) {
 	return file_everpage_v1_primary_proto_rawDescGZIP(), []int{7, 0}
 }
 
+type HoldLockResponse_Succession int32
+
+const (
+	HoldLockResponse_SUCCESSION_NONE        HoldLockResponse_Succession = 0 // a take-over would be refused, or failover is suspended
+	HoldLockResponse_SUCCESSION_OWN_MACHINE HoldLockResponse_Succession = 1 // no spare is ready
+	HoldLockResponse_SUCCESSION_SPARE       HoldLockResponse_Succession = 2
+)
+
+// Enum value maps for HoldLockResponse_Succession.
+var (
+	HoldLockResponse_Succession_name = map[int32]string{
+		0: "SUCCESSION_NONE",
+		1: "SUCCESSION_OWN_MACHINE",
+		2: "SUCCESSION_SPARE",
+	}
+	HoldLockResponse_Succession_value = map[string]int32{
+		"SUCCESSION_NONE":        0,
+		"SUCCESSION_OWN_MACHINE": 1,
+		"SUCCESSION_SPARE":       2,
+	}
+)
+
+func (x HoldLockResponse_Succession) Enum() *HoldLockResponse_Succession {
+	p := new(HoldLockResponse_Succession)
+	*p = x
+	return p
+}
+
+func (x HoldLockResponse_Succession) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (HoldLockResponse_Succession) Descriptor() protoreflect.EnumDescriptor {
+	return file_everpage_v1_primary_proto_enumTypes[3].Descriptor()
+}
+
+func (HoldLockResponse_Succession) Type() protoreflect.EnumType {
+	return &file_everpage_v1_primary_proto_enumTypes[3]
+}
+
+func (x HoldLockResponse_Succession) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use HoldLockResponse_Succession.Descriptor instead.
+func (HoldLockResponse_Succession) EnumDescriptor() ([]byte, []int) {
+	return file_everpage_v1_primary_proto_rawDescGZIP(), []int{7, 1}
+}
+
 type PrimaryCopy struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`                          // its machine and directory
@@ -610,6 +659,7 @@ type FailoverOrder struct {
 	Branch          uint32                 `protobuf:"varint,3,opt,name=branch,proto3" json:"branch,omitempty"` // of the target
 	Lsn             uint64                 `protobuf:"varint,4,opt,name=lsn,proto3" json:"lsn,omitempty"`       // 0: there is no target
 	DiscardUnlogged bool                   `protobuf:"varint,5,opt,name=discard_unlogged,json=discardUnlogged,proto3" json:"discard_unlogged,omitempty"`
+	To              string                 `protobuf:"bytes,6,opt,name=to,proto3" json:"to,omitempty"` // the machine of the successor; empty: any
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
 }
@@ -679,6 +729,13 @@ func (x *FailoverOrder) GetDiscardUnlogged() bool {
 	return false
 }
 
+func (x *FailoverOrder) GetTo() string {
+	if x != nil {
+		return x.To
+	}
+	return ""
+}
+
 type HoldLockRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Claim         *LockClaim             `protobuf:"bytes,1,opt,name=claim,proto3" json:"claim,omitempty"`
@@ -740,9 +797,10 @@ func (x *HoldLockRequest) GetSeed() uint64 {
 }
 
 type HoldLockResponse struct {
-	state         protoimpl.MessageState    `protogen:"open.v1"`
-	Standing      HoldLockResponse_Standing `protobuf:"varint,1,opt,name=standing,proto3,enum=everpage.v1.HoldLockResponse_Standing" json:"standing,omitempty"`
-	Ordered       bool                      `protobuf:"varint,3,opt,name=ordered,proto3" json:"ordered,omitempty"` // an administrator has ordered a failover
+	state         protoimpl.MessageState      `protogen:"open.v1"`
+	Standing      HoldLockResponse_Standing   `protobuf:"varint,1,opt,name=standing,proto3,enum=everpage.v1.HoldLockResponse_Standing" json:"standing,omitempty"`
+	Ordered       bool                        `protobuf:"varint,3,opt,name=ordered,proto3" json:"ordered,omitempty"`                                                    // an administrator has ordered a failover
+	Succession    HoldLockResponse_Succession `protobuf:"varint,5,opt,name=succession,proto3,enum=everpage.v1.HoldLockResponse_Succession" json:"succession,omitempty"` // what would follow the end of the holder's server
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -789,6 +847,13 @@ func (x *HoldLockResponse) GetOrdered() bool {
 		return x.Ordered
 	}
 	return false
+}
+
+func (x *HoldLockResponse) GetSuccession() HoldLockResponse_Succession {
+	if x != nil {
+		return x.Succession
+	}
+	return HoldLockResponse_SUCCESSION_NONE
 }
 
 type ReleaseLockRequest struct {
@@ -1473,7 +1538,8 @@ func (*HandOverResponse) Descriptor() ([]byte, []int) {
 
 type OrderFailoverRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Order         *FailoverOrder         `protobuf:"bytes,1,opt,name=order,proto3" json:"order,omitempty"` // absent: cancel it
+	Order         *FailoverOrder         `protobuf:"bytes,1,opt,name=order,proto3" json:"order,omitempty"`      // absent: cancel it, and any suspension
+	Suspend       bool                   `protobuf:"varint,2,opt,name=suspend,proto3" json:"suspend,omitempty"` // in place of an order: no spare takes over by itself
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1513,6 +1579,13 @@ func (x *OrderFailoverRequest) GetOrder() *FailoverOrder {
 		return x.Order
 	}
 	return nil
+}
+
+func (x *OrderFailoverRequest) GetSuspend() bool {
+	if x != nil {
+		return x.Suspend
+	}
+	return false
 }
 
 type OrderFailoverResponse struct {
@@ -1562,6 +1635,7 @@ type PrimaryStatus struct {
 	OverriddenWalLevel string                 `protobuf:"bytes,6,opt,name=overridden_wal_level,json=overriddenWalLevel,proto3" json:"overridden_wal_level,omitempty"` // with which the server runs, because its configuration says minimal
 	Notices            []*Notice              `protobuf:"bytes,7,rep,name=notices,proto3" json:"notices,omitempty"`
 	Holds              []*WalHold             `protobuf:"bytes,8,rep,name=holds,proto3" json:"holds,omitempty"`
+	Suspended          bool                   `protobuf:"varint,9,opt,name=suspended,proto3" json:"suspended,omitempty"`
 	unknownFields      protoimpl.UnknownFields
 	sizeCache          protoimpl.SizeCache
 }
@@ -1650,6 +1724,13 @@ func (x *PrimaryStatus) GetHolds() []*WalHold {
 		return x.Holds
 	}
 	return nil
+}
+
+func (x *PrimaryStatus) GetSuspended() bool {
+	if x != nil {
+		return x.Suspended
+	}
+	return false
 }
 
 // Notice is a fault of the primary's files.
@@ -1984,24 +2065,33 @@ const file_everpage_v1_primary_proto_rawDesc = "" +
 	"\rPHASE_MANAGED\x10\x02\x12\x11\n" +
 	"\rPHASE_FOREIGN\x10\x03\x12\x15\n" +
 	"\x11PHASE_HANDED_OVER\x10\x04\"\x04\b\x01\x10\x01J\x04\b\t\x10\n" +
-	"\"\x8a\x01\n" +
+	"\"\x9a\x01\n" +
 	"\rFailoverOrder\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x14\n" +
 	"\x05force\x18\x02 \x01(\bR\x05force\x12\x16\n" +
 	"\x06branch\x18\x03 \x01(\rR\x06branch\x12\x10\n" +
 	"\x03lsn\x18\x04 \x01(\x04R\x03lsn\x12)\n" +
-	"\x10discard_unlogged\x18\x05 \x01(\bR\x0fdiscardUnlogged\"\x90\x01\n" +
+	"\x10discard_unlogged\x18\x05 \x01(\bR\x0fdiscardUnlogged\x12\x0e\n" +
+	"\x02to\x18\x06 \x01(\tR\x02to\"\x90\x01\n" +
 	"\x0fHoldLockRequest\x12,\n" +
 	"\x05claim\x18\x01 \x01(\v2\x16.everpage.v1.LockClaimR\x05claim\x12;\n" +
 	"\tdirectory\x18\x02 \x01(\v2\x1d.everpage.v1.PrimaryDirectoryR\tdirectory\x12\x12\n" +
-	"\x04seed\x18\x03 \x01(\x04R\x04seed\"\xc5\x01\n" +
+	"\x04seed\x18\x03 \x01(\x04R\x04seed\"\xe4\x02\n" +
 	"\x10HoldLockResponse\x12B\n" +
 	"\bstanding\x18\x01 \x01(\x0e2&.everpage.v1.HoldLockResponse.StandingR\bstanding\x12\x18\n" +
-	"\aordered\x18\x03 \x01(\bR\aordered\"G\n" +
+	"\aordered\x18\x03 \x01(\bR\aordered\x12H\n" +
+	"\n" +
+	"succession\x18\x05 \x01(\x0e2(.everpage.v1.HoldLockResponse.SuccessionR\n" +
+	"succession\"G\n" +
 	"\bStanding\x12\x15\n" +
 	"\x11STANDING_WITHHELD\x10\x00\x12\x11\n" +
 	"\rSTANDING_HELD\x10\x01\x12\x11\n" +
-	"\rSTANDING_LOST\x10\x02J\x04\b\x02\x10\x03J\x04\b\x04\x10\x05\"O\n" +
+	"\rSTANDING_LOST\x10\x02\"S\n" +
+	"\n" +
+	"Succession\x12\x13\n" +
+	"\x0fSUCCESSION_NONE\x10\x00\x12\x1a\n" +
+	"\x16SUCCESSION_OWN_MACHINE\x10\x01\x12\x14\n" +
+	"\x10SUCCESSION_SPARE\x10\x02J\x04\b\x02\x10\x03J\x04\b\x04\x10\x05\"O\n" +
 	"\x12ReleaseLockRequest\x12\x16\n" +
 	"\x06tenure\x18\x01 \x01(\tR\x06tenure\x12!\n" +
 	"\fshutdown_lsn\x18\x02 \x01(\x04R\vshutdownLsn\"\x15\n" +
@@ -2030,10 +2120,11 @@ const file_everpage_v1_primary_proto_rawDesc = "" +
 	"\x0fHandOverRequest\x12\x16\n" +
 	"\x06cancel\x18\x01 \x01(\bR\x06cancel\x12\x14\n" +
 	"\x05force\x18\x02 \x01(\bR\x05force\"\x12\n" +
-	"\x10HandOverResponse\"H\n" +
+	"\x10HandOverResponse\"b\n" +
 	"\x14OrderFailoverRequest\x120\n" +
-	"\x05order\x18\x01 \x01(\v2\x1a.everpage.v1.FailoverOrderR\x05order\"\x17\n" +
-	"\x15OrderFailoverResponse\"\xd3\x02\n" +
+	"\x05order\x18\x01 \x01(\v2\x1a.everpage.v1.FailoverOrderR\x05order\x12\x18\n" +
+	"\asuspend\x18\x02 \x01(\bR\asuspend\"\x17\n" +
+	"\x15OrderFailoverResponse\"\xf1\x02\n" +
 	"\rPrimaryStatus\x12,\n" +
 	"\x04view\x18\x01 \x01(\v2\x18.everpage.v1.PrimaryViewR\x04view\x12\x18\n" +
 	"\asetting\x18\x02 \x01(\tR\asetting\x12%\n" +
@@ -2042,7 +2133,8 @@ const file_everpage_v1_primary_proto_rawDesc = "" +
 	"\tsends_wal\x18\x05 \x01(\bR\bsendsWal\x120\n" +
 	"\x14overridden_wal_level\x18\x06 \x01(\tR\x12overriddenWalLevel\x12-\n" +
 	"\anotices\x18\a \x03(\v2\x13.everpage.v1.NoticeR\anotices\x12*\n" +
-	"\x05holds\x18\b \x03(\v2\x14.everpage.v1.WalHoldR\x05holds\"0\n" +
+	"\x05holds\x18\b \x03(\v2\x14.everpage.v1.WalHoldR\x05holds\x12\x1c\n" +
+	"\tsuspended\x18\t \x01(\bR\tsuspended\"0\n" +
 	"\x06Notice\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12\x12\n" +
 	"\x04text\x18\x02 \x01(\tR\x04text\"/\n" +
@@ -2073,68 +2165,70 @@ func file_everpage_v1_primary_proto_rawDescGZIP() []byte {
 	return file_everpage_v1_primary_proto_rawDescData
 }
 
-var file_everpage_v1_primary_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
+var file_everpage_v1_primary_proto_enumTypes = make([]protoimpl.EnumInfo, 4)
 var file_everpage_v1_primary_proto_msgTypes = make([]protoimpl.MessageInfo, 32)
 var file_everpage_v1_primary_proto_goTypes = []any{
 	(WatchPrimaryRequest_Purpose)(0),  // 0: everpage.v1.WatchPrimaryRequest.Purpose
 	(PrimaryView_Phase)(0),            // 1: everpage.v1.PrimaryView.Phase
 	(HoldLockResponse_Standing)(0),    // 2: everpage.v1.HoldLockResponse.Standing
-	(*PrimaryCopy)(nil),               // 3: everpage.v1.PrimaryCopy
-	(*LockClaim)(nil),                 // 4: everpage.v1.LockClaim
-	(*PrimaryDirectory)(nil),          // 5: everpage.v1.PrimaryDirectory
-	(*WatchPrimaryRequest)(nil),       // 6: everpage.v1.WatchPrimaryRequest
-	(*PrimaryView)(nil),               // 7: everpage.v1.PrimaryView
-	(*FailoverOrder)(nil),             // 8: everpage.v1.FailoverOrder
-	(*HoldLockRequest)(nil),           // 9: everpage.v1.HoldLockRequest
-	(*HoldLockResponse)(nil),          // 10: everpage.v1.HoldLockResponse
-	(*ReleaseLockRequest)(nil),        // 11: everpage.v1.ReleaseLockRequest
-	(*ReleaseLockResponse)(nil),       // 12: everpage.v1.ReleaseLockResponse
-	(*AttachHolderRequest)(nil),       // 13: everpage.v1.AttachHolderRequest
-	(*AttachHolderResponse)(nil),      // 14: everpage.v1.AttachHolderResponse
-	(*ConfirmRecoveryRequest)(nil),    // 15: everpage.v1.ConfirmRecoveryRequest
-	(*ConfirmRecoveryResponse)(nil),   // 16: everpage.v1.ConfirmRecoveryResponse
-	(*PutKeptChunkRequest)(nil),       // 17: everpage.v1.PutKeptChunkRequest
-	(*PutKeptChunkResponse)(nil),      // 18: everpage.v1.PutKeptChunkResponse
-	(*GetKeptChunkRequest)(nil),       // 19: everpage.v1.GetKeptChunkRequest
-	(*GetKeptChunkResponse)(nil),      // 20: everpage.v1.GetKeptChunkResponse
-	(*PutKeptFilesRequest)(nil),       // 21: everpage.v1.PutKeptFilesRequest
-	(*PutKeptFilesResponse)(nil),      // 22: everpage.v1.PutKeptFilesResponse
-	(*GetKeptFilesRequest)(nil),       // 23: everpage.v1.GetKeptFilesRequest
-	(*GetKeptFilesResponse)(nil),      // 24: everpage.v1.GetKeptFilesResponse
-	(*HandOverRequest)(nil),           // 25: everpage.v1.HandOverRequest
-	(*HandOverResponse)(nil),          // 26: everpage.v1.HandOverResponse
-	(*OrderFailoverRequest)(nil),      // 27: everpage.v1.OrderFailoverRequest
-	(*OrderFailoverResponse)(nil),     // 28: everpage.v1.OrderFailoverResponse
-	(*PrimaryStatus)(nil),             // 29: everpage.v1.PrimaryStatus
-	(*Notice)(nil),                    // 30: everpage.v1.Notice
-	(*WalHold)(nil),                   // 31: everpage.v1.WalHold
-	(*Failover)(nil),                  // 32: everpage.v1.Failover
-	(*MakePrimaryTokenRequest)(nil),   // 33: everpage.v1.MakePrimaryTokenRequest
-	(*RedeemPrimaryTokenRequest)(nil), // 34: everpage.v1.RedeemPrimaryTokenRequest
+	(HoldLockResponse_Succession)(0),  // 3: everpage.v1.HoldLockResponse.Succession
+	(*PrimaryCopy)(nil),               // 4: everpage.v1.PrimaryCopy
+	(*LockClaim)(nil),                 // 5: everpage.v1.LockClaim
+	(*PrimaryDirectory)(nil),          // 6: everpage.v1.PrimaryDirectory
+	(*WatchPrimaryRequest)(nil),       // 7: everpage.v1.WatchPrimaryRequest
+	(*PrimaryView)(nil),               // 8: everpage.v1.PrimaryView
+	(*FailoverOrder)(nil),             // 9: everpage.v1.FailoverOrder
+	(*HoldLockRequest)(nil),           // 10: everpage.v1.HoldLockRequest
+	(*HoldLockResponse)(nil),          // 11: everpage.v1.HoldLockResponse
+	(*ReleaseLockRequest)(nil),        // 12: everpage.v1.ReleaseLockRequest
+	(*ReleaseLockResponse)(nil),       // 13: everpage.v1.ReleaseLockResponse
+	(*AttachHolderRequest)(nil),       // 14: everpage.v1.AttachHolderRequest
+	(*AttachHolderResponse)(nil),      // 15: everpage.v1.AttachHolderResponse
+	(*ConfirmRecoveryRequest)(nil),    // 16: everpage.v1.ConfirmRecoveryRequest
+	(*ConfirmRecoveryResponse)(nil),   // 17: everpage.v1.ConfirmRecoveryResponse
+	(*PutKeptChunkRequest)(nil),       // 18: everpage.v1.PutKeptChunkRequest
+	(*PutKeptChunkResponse)(nil),      // 19: everpage.v1.PutKeptChunkResponse
+	(*GetKeptChunkRequest)(nil),       // 20: everpage.v1.GetKeptChunkRequest
+	(*GetKeptChunkResponse)(nil),      // 21: everpage.v1.GetKeptChunkResponse
+	(*PutKeptFilesRequest)(nil),       // 22: everpage.v1.PutKeptFilesRequest
+	(*PutKeptFilesResponse)(nil),      // 23: everpage.v1.PutKeptFilesResponse
+	(*GetKeptFilesRequest)(nil),       // 24: everpage.v1.GetKeptFilesRequest
+	(*GetKeptFilesResponse)(nil),      // 25: everpage.v1.GetKeptFilesResponse
+	(*HandOverRequest)(nil),           // 26: everpage.v1.HandOverRequest
+	(*HandOverResponse)(nil),          // 27: everpage.v1.HandOverResponse
+	(*OrderFailoverRequest)(nil),      // 28: everpage.v1.OrderFailoverRequest
+	(*OrderFailoverResponse)(nil),     // 29: everpage.v1.OrderFailoverResponse
+	(*PrimaryStatus)(nil),             // 30: everpage.v1.PrimaryStatus
+	(*Notice)(nil),                    // 31: everpage.v1.Notice
+	(*WalHold)(nil),                   // 32: everpage.v1.WalHold
+	(*Failover)(nil),                  // 33: everpage.v1.Failover
+	(*MakePrimaryTokenRequest)(nil),   // 34: everpage.v1.MakePrimaryTokenRequest
+	(*RedeemPrimaryTokenRequest)(nil), // 35: everpage.v1.RedeemPrimaryTokenRequest
 }
 var file_everpage_v1_primary_proto_depIdxs = []int32{
-	3,  // 0: everpage.v1.LockClaim.copy:type_name -> everpage.v1.PrimaryCopy
-	3,  // 1: everpage.v1.WatchPrimaryRequest.copy:type_name -> everpage.v1.PrimaryCopy
+	4,  // 0: everpage.v1.LockClaim.copy:type_name -> everpage.v1.PrimaryCopy
+	4,  // 1: everpage.v1.WatchPrimaryRequest.copy:type_name -> everpage.v1.PrimaryCopy
 	0,  // 2: everpage.v1.WatchPrimaryRequest.purpose:type_name -> everpage.v1.WatchPrimaryRequest.Purpose
-	5,  // 3: everpage.v1.WatchPrimaryRequest.directories:type_name -> everpage.v1.PrimaryDirectory
-	7,  // 4: everpage.v1.WatchPrimaryRequest.known:type_name -> everpage.v1.PrimaryView
+	6,  // 3: everpage.v1.WatchPrimaryRequest.directories:type_name -> everpage.v1.PrimaryDirectory
+	8,  // 4: everpage.v1.WatchPrimaryRequest.known:type_name -> everpage.v1.PrimaryView
 	1,  // 5: everpage.v1.PrimaryView.phase:type_name -> everpage.v1.PrimaryView.Phase
-	3,  // 6: everpage.v1.PrimaryView.holder:type_name -> everpage.v1.PrimaryCopy
-	3,  // 7: everpage.v1.PrimaryView.spares:type_name -> everpage.v1.PrimaryCopy
-	8,  // 8: everpage.v1.PrimaryView.order:type_name -> everpage.v1.FailoverOrder
-	4,  // 9: everpage.v1.HoldLockRequest.claim:type_name -> everpage.v1.LockClaim
-	5,  // 10: everpage.v1.HoldLockRequest.directory:type_name -> everpage.v1.PrimaryDirectory
+	4,  // 6: everpage.v1.PrimaryView.holder:type_name -> everpage.v1.PrimaryCopy
+	4,  // 7: everpage.v1.PrimaryView.spares:type_name -> everpage.v1.PrimaryCopy
+	9,  // 8: everpage.v1.PrimaryView.order:type_name -> everpage.v1.FailoverOrder
+	5,  // 9: everpage.v1.HoldLockRequest.claim:type_name -> everpage.v1.LockClaim
+	6,  // 10: everpage.v1.HoldLockRequest.directory:type_name -> everpage.v1.PrimaryDirectory
 	2,  // 11: everpage.v1.HoldLockResponse.standing:type_name -> everpage.v1.HoldLockResponse.Standing
-	8,  // 12: everpage.v1.OrderFailoverRequest.order:type_name -> everpage.v1.FailoverOrder
-	7,  // 13: everpage.v1.PrimaryStatus.view:type_name -> everpage.v1.PrimaryView
-	32, // 14: everpage.v1.PrimaryStatus.last:type_name -> everpage.v1.Failover
-	30, // 15: everpage.v1.PrimaryStatus.notices:type_name -> everpage.v1.Notice
-	31, // 16: everpage.v1.PrimaryStatus.holds:type_name -> everpage.v1.WalHold
-	17, // [17:17] is the sub-list for method output_type
-	17, // [17:17] is the sub-list for method input_type
-	17, // [17:17] is the sub-list for extension type_name
-	17, // [17:17] is the sub-list for extension extendee
-	0,  // [0:17] is the sub-list for field type_name
+	3,  // 12: everpage.v1.HoldLockResponse.succession:type_name -> everpage.v1.HoldLockResponse.Succession
+	9,  // 13: everpage.v1.OrderFailoverRequest.order:type_name -> everpage.v1.FailoverOrder
+	8,  // 14: everpage.v1.PrimaryStatus.view:type_name -> everpage.v1.PrimaryView
+	33, // 15: everpage.v1.PrimaryStatus.last:type_name -> everpage.v1.Failover
+	31, // 16: everpage.v1.PrimaryStatus.notices:type_name -> everpage.v1.Notice
+	32, // 17: everpage.v1.PrimaryStatus.holds:type_name -> everpage.v1.WalHold
+	18, // [18:18] is the sub-list for method output_type
+	18, // [18:18] is the sub-list for method input_type
+	18, // [18:18] is the sub-list for extension type_name
+	18, // [18:18] is the sub-list for extension extendee
+	0,  // [0:18] is the sub-list for field type_name
 }
 
 func init() { file_everpage_v1_primary_proto_init() }
@@ -2147,7 +2241,7 @@ func file_everpage_v1_primary_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_everpage_v1_primary_proto_rawDesc), len(file_everpage_v1_primary_proto_rawDesc)),
-			NumEnums:      3,
+			NumEnums:      4,
 			NumMessages:   32,
 			NumExtensions: 0,
 			NumServices:   0,

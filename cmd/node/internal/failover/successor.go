@@ -1,0 +1,94 @@
+package failover
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"slices"
+	"strings"
+	"time"
+
+	"everpage/cluster"
+	"everpage/cluster/command"
+	"everpage/cmd/node/internal/follow"
+)
+
+// This file has an administrator's choice of which copy may take over. No commit depends on it, so Raft does not check it again.
+
+func currentSpares(s *cluster.State) []command.Spare {
+	isGone := func(x command.Spare) bool { return time.Since(time.UnixMicro(x.ReportedUS)) >= spareLife }
+	return slices.DeleteFunc(slices.Clone(s.Primary.Spares), isGone)
+}
+
+func readySpares(s *cluster.State) []command.Spare {
+	return slices.DeleteFunc(currentSpares(s), func(x command.Spare) bool { return x.Problem != "" })
+}
+
+var errSuspended = errors.New(`failover is suspended; to allow it again, run "everpage history fail-over --cancel"`)
+
+// checkChosen fails unless a copy may take over. The successor that an order names has that right only while it is ready, so that
+// the database does not stay down for it.
+func checkChosen(s *cluster.State, name string) error {
+	p := s.Primary
+	isNamed := func(x command.Spare) bool { return x.Name == p.Order.To }
+	switch {
+	case p.Order.To != name && slices.ContainsFunc(readySpares(s), isNamed):
+		return fmt.Errorf("the failover is ordered to %s", p.Order.To)
+	case p.Suspended && p.Order.ID == "" && name != p.Server:
+		return errSuspended
+	}
+	return nil
+}
+
+// findSpare returns the name of the ready spare that has a name, a host name, an address or the host of that.
+func findSpare(s *cluster.State, wanted string) (string, error) {
+	var found []command.Spare
+	for _, x := range currentSpares(s) {
+		machine, _, _ := strings.Cut(x.Name, ":")
+		host, _, _ := net.SplitHostPort(x.Address) // it is valid
+		if slices.Contains([]string{x.Name, machine, x.Address, host}, wanted) {
+			found = append(found, x)
+		}
+	}
+	switch {
+	case len(found) == 0:
+		return "", follow.StateErrorf(`there is no spare %q; "everpage status" lists them`, wanted)
+	case len(found) > 1:
+		return "", follow.StateErrorf("%q may be %s or %s; specify one of those", wanted, found[0].Name, found[1].Name)
+	case found[0].Problem != "":
+		return "", follow.StateErrorf("%s cannot take over: %s", found[0].Name, found[0].Problem)
+	}
+	return found[0].Name, nil
+}
+
+// Suspend keeps the spares from taking over by themselves, or lets them again.
+func (c *Coordinator) Suspend(ctx context.Context, isSuspended bool) error {
+	if err := c.cluster.State().CheckSenderFormat(); err != nil {
+		return err
+	}
+	_, err := c.cluster.Propose(ctx, &command.SuspendFailover{Suspended: isSuspended})
+	return err
+}
+
+// Succession is what would follow the end of the holder's server.
+type Succession int
+
+// The successions.
+const (
+	NoSuccessor Succession = iota // a take-over would be refused, or failover is suspended
+	OwnMachine                    // no spare is ready
+	ReadySpare
+)
+
+// Succession returns that of the present holder.
+func (c *Coordinator) Succession() Succession {
+	s := c.cluster.State()
+	switch {
+	case s.Primary.Suspended, c.checkUnattended(s, c.isAlive) != nil:
+		return NoSuccessor
+	case len(readySpares(s)) == 0:
+		return OwnMachine
+	}
+	return ReadySpare
+}
