@@ -164,3 +164,19 @@ func TestKeptFilesAreFencedWithTheWAL(t *testing.T) {
 	l.must(put("fourth", 1))
 	wantKept("fourth", true)
 }
+
+func TestSuspensionLastsUntilItIsCanceled(t *testing.T) {
+	managed(t).refused(&command.SuspendFailover{Suspended: true}, "release 0.9")
+	l := sending(t)
+	l.must(&command.SuspendFailover{Suspended: true})
+	l.must(&command.ReleaseLock{Tenure: "2"})
+	l.must(l.senderFailover("third", claim("3")))
+	l.follow("third")
+	if !l.s.Primary.Suspended {
+		t.Error("a take-over has ended the suspension")
+	}
+	l.must(&command.SuspendFailover{})
+	if l.s.Primary.Suspended {
+		t.Error("it could not be canceled")
+	}
+}

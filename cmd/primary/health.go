@@ -29,11 +29,16 @@ const (
 	probeEvery = 2 * time.Second
 	// stuckAfter is the time without a successful probe after which a part is stuck.
 	stuckAfter = 25 * time.Second
+	// blamedAfter is the silence after which a part is taken for the cause that one which depends on it is stuck. Their probes
+	// are not simultaneous.
+	blamedAfter = stuckAfter / 2
 	// healthTick is how often the silence is counted. A longer gap counts as one, since this process has not run either.
 	healthTick = time.Second
 
 	// stepLimit is the time for a step that waits for no node, such as writing a directory.
 	stepLimit = time.Minute
+	// maxDoublings lets that limit grow to about 17 hours.
+	maxDoublings = 10
 	// loopLimit is the time for one round of a spare.
 	loopLimit = 3 * time.Minute
 )
@@ -66,19 +71,26 @@ func (h *health) heard(part Part) {
 	h.silence[part] = 0
 }
 
-// count adds the time since its last call to some parts, and returns the first of those that is stuck, or "".
-func (h *health) count(parts []Part) (stuck Part) {
+// count adds the time since its last call to some parts, and returns "" unless one of those is stuck. Then it returns the
+// first that may be the cause.
+func (h *health) count(parts []Part) Part {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	elapsed := min(time.Since(h.counted), healthTick)
 	h.counted = time.Now()
 	for _, part := range parts {
 		h.silence[part] += elapsed
-		if stuck == "" && h.silence[part] >= stuckAfter {
-			stuck = part
+	}
+	var cause Part
+	for _, part := range parts {
+		if cause == "" && h.silence[part] >= blamedAfter {
+			cause = part
+		}
+		if h.silence[part] >= stuckAfter {
+			return cause
 		}
 	}
-	return stuck
+	return ""
 }
 
 func (h *health) silenceOf(part Part) time.Duration {
@@ -88,10 +100,27 @@ func (h *health) silenceOf(part Part) time.Duration {
 }
 
 // progress is the deadline of what a copy's own loop is doing. The zero value has none.
-type progress struct{ deadline atomic.Pointer[time.Time] }
+type progress struct {
+	deadline atomic.Pointer[time.Time]
+	overruns int // steps that have ended late, since another copy last ran the primary
+}
 
 // expect says that the loop will report again within some time.
 func (p *progress) expect(limit time.Duration) { p.deadline.Store(new(time.Now().Add(limit))) }
+
+// beginStep expects a step of a take-over to end within stepLimit. Each overrun doubles that, or else two slow
+// machines would take the lock from each other for ever.
+func (p *progress) beginStep() (end func()) {
+	p.expect(stepLimit << min(p.overruns, maxDoublings))
+	return func() {
+		if p.isOverdue() {
+			p.overruns++
+		}
+	}
+}
+
+// forgetOverruns keeps a hang that is over from delaying the detection of the next one.
+func (p *progress) forgetOverruns() { p.overruns = 0 }
 
 // awaitNodes says that it waits for the nodes, for which any other copy would wait as long.
 func (p *progress) awaitNodes() { p.deadline.Store(nil) }

@@ -127,7 +127,7 @@ type Server interface {
 	// Pause stops all its processes, and Continue resumes them.
 	Pause()
 	Continue()
-	// ShutDown begins a fast shutdown, also if it is paused.
+	// ShutDown begins a fast shutdown, also if it is paused. Paused sessions continue after half a second.
 	ShutDown()
 	// Kill ends its sessions at once, and admits no other.
 	Kill()

@@ -111,6 +111,7 @@ func (r *runner) step(ctx context.Context, view *pb.PrimaryView) (acted bool, _ 
 		r.deliver(ctx, view.Deliver)
 		if view.Holder != nil && view.Followed != "" {
 			r.announce(RoleSpare, view)
+			r.Monitor.progress.forgetOverruns()
 		}
 		return false, nil
 	}

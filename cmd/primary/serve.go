@@ -18,11 +18,12 @@ import (
 
 // The reasons for which a server ends, other than a shutdown that was asked for.
 var (
-	errExited   = errors.New("its server has exited")
-	errReplaced = errors.New("its server was replaced")
-	errGaveWay  = errors.New("it has given way to a spare")
-	errStranded = errors.New("its server could not shut down, because too few nodes take its WAL")
-	errNoStart  = errors.New(`its server has exited before it could send any WAL. If the server's log names a setting, ` +
+	errExited    = errors.New("its server has exited")
+	errReplaced  = errors.New("its server was replaced")
+	errGaveWay   = errors.New("it has given way to a spare")
+	errStranded  = errors.New("its server could not shut down, because too few nodes take its WAL")
+	errDisobeyed = errors.New("its server has not reacted to the order to shut down, and the nodes do not confirm its lock")
+	errNoStart   = errors.New(`its server has exited before it could send any WAL. If the server's log names a setting, ` +
 		`start the command with "-- -c NAME=VALUE", and then correct the setting with ALTER SYSTEM`)
 )
 
@@ -62,8 +63,9 @@ func (e events) streamedOrAfter(wait time.Duration) <-chan struct{} {
 // serve runs the server of a directory until that has exited, and releases the lock.
 func (r *runner) serve(ctx context.Context, l *lock, id string) error {
 	defer r.retire(context.WithoutCancel(ctx), l, id)
-	r.Monitor.progress.expect(stepLimit)
+	endStep := r.Monitor.progress.beginStep()
 	server, err := r.Machine.Start(ctx, id)
+	endStep()
 	if err != nil {
 		return fmt.Errorf("could not start the server: %w", err)
 	}
@@ -78,7 +80,7 @@ func (r *runner) serve(ctx context.Context, l *lock, id string) error {
 	defer attendant.Wait()
 	defer stop()
 	err = r.supervise(ctx, h, e)
-	r.awaitExit(ctx, h)
+	r.awaitExit(ctx, h, errors.Is(err, errGaveWay))
 	if errors.Is(err, errExited) && !e.hasStreamed() {
 		r.failedStarts++
 		return errNoStart
@@ -90,10 +92,14 @@ func (r *runner) serve(ctx context.Context, l *lock, id string) error {
 // killWait is how long a killed server may take to exit before its mount is ended, and the lock is released.
 const killWait = time.Second
 
-// awaitExit does not let a successor wait for processes that are stuck in the kernel. They never run again.
-func (r *runner) awaitExit(ctx context.Context, h *holding) {
+// awaitExit does not let a successor wait for processes that are stuck in the kernel. They never run again. After the
+// holder has given way, it does not let that wait for the disk either, which all further steps need.
+func (r *runner) awaitExit(ctx context.Context, h *holding, hasGivenWay bool) {
 	select {
 	case <-h.server.Exited():
+		if hasGivenWay {
+			r.release(ctx, h.lock, 0)
+		}
 		return
 	case <-time.After(killWait):
 	}
@@ -122,11 +128,29 @@ type serverState int
 const (
 	running serverState = iota
 	paused
-	stopping // it admits no client, so it needs no lock; but its last flush needs the nodes
+	stopping // once it has ended its sessions, it needs no lock; but its last flush needs the nodes
 )
 
-// watched are the parts whose silence counts in each state. A server limits its own shutdown.
-var watched = map[serverState][]Part{running: Parts, stopping: {PartDisk, PartMount}}
+// watched are the parts whose silence counts in each state.
+var watched = map[serverState][]Part{running: Parts, stopping: Parts}
+
+// obeyWait is how long a server without a valid lock may take to show that it has got the order to shut down. The sessions of
+// a postmaster that hangs would go on answering. It is less than the time for which Server.ShutDown keeps them paused.
+const obeyWait = 400 * time.Millisecond
+
+// answerOf returns a channel that is closed once a server has answered a probe that begins now.
+func answerOf(ctx context.Context, server Server) <-chan struct{} {
+	answered := make(chan struct{})
+	go func() {
+		for server.Probe(ctx, PartServer) != nil {
+			if retry.Sleep(ctx, watchRetry) != nil {
+				return
+			}
+		}
+		close(answered)
+	}()
+	return answered
+}
 
 // supervise lets a server answer only while the lock is valid. It calls nothing that can wait, so it pauses the server in time. It
 // returns once the server has exited, or was killed.
@@ -137,6 +161,9 @@ func (r *runner) supervise(ctx context.Context, h *holding, e events) error {
 	interrupted, stranded := ctx.Done(), false
 	mayShutDown := e.streamedOrAfter(streamWait) // nil once that has happened
 	var stoppingSince time.Time
+	var obeyed <-chan struct{} // nil unless a server that is stopping may still have sessions
+	probing, stopProbing := context.WithCancel(context.WithoutCancel(ctx))
+	defer stopProbing()
 	kill := func(reason error) error {
 		server.Kill()
 		return reason
@@ -144,12 +171,18 @@ func (r *runner) supervise(ctx context.Context, h *holding, e events) error {
 	for {
 		r.Monitor.progress.expect(stepLimit)
 		lock := h.lock.state()
-		sickness := sicknessOf(h.health.count(watched[state]), lock)
+		stuck := h.health.count(watched[state])
+		sickness := sicknessOf(stuck, lock)
+		obeyBy := later(lock.validUntil, stoppingSince.Add(obeyWait))
 		switch {
 		case lock.lost:
 			return kill(errReplaced)
 		case sickness != nil:
 			return kill(sickness)
+		case state == stopping && stuck != "": // it serves nobody, so no take-over need be possible
+			return kill(fmt.Errorf("its %s has not answered for %s, so the server could not shut down", stuck, stuckAfter))
+		case obeyed != nil && !time.Now().Before(obeyBy):
+			return kill(errDisobeyed)
 		case state == stopping && time.Since(later(lock.validUntil, stoppingSince)) >= r.Period, state == stopping && stranded:
 			return kill(errStranded)
 		case state == stopping:
@@ -159,6 +192,8 @@ func (r *runner) supervise(ctx context.Context, h *holding, e events) error {
 			server.ShutDown()
 			state, outcome = stopping, nil
 			stoppingSince = time.Now()
+			obeyed = answerOf(probing, server)
+			continue
 		case state == running && !lock.isValid():
 			server.Pause()
 			state = paused
@@ -172,9 +207,14 @@ func (r *runner) supervise(ctx context.Context, h *holding, e events) error {
 		if state == running {
 			wait = min(wait, time.Until(lock.validUntil))
 		}
+		if obeyed != nil {
+			wait = min(wait, time.Until(obeyBy))
+		}
 		select {
 		case <-server.Exited():
 			return outcome
+		case <-obeyed:
+			obeyed = nil
 		case <-interrupted:
 			interrupted = nil
 		case <-mayShutDown:

@@ -133,8 +133,9 @@ func (r *runner) takeOver(ctx context.Context, claim *pb.LockClaim, order *pb.Fa
 		if err != nil {
 			return err
 		}
-		r.Monitor.progress.expect(stepLimit)
+		endStep := r.Monitor.progress.beginStep()
 		defer r.Monitor.progress.awaitNodes()
+		defer endStep()
 		return r.Machine.Write(ctx, t, mountID, at)
 	})
 	if _, wasLifted := errors.AsType[*takeover.LiftedError](err); err != nil && !wasLifted && t.Fence == nil {

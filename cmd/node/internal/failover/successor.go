@@ -27,6 +27,9 @@ func readySpares(s *cluster.State) []command.Spare {
 
 var errSuspended = errors.New(`failover is suspended; to allow it again, run "everpage history fail-over --cancel"`)
 
+// isSuspended is false while an order is carried out, since the administrator wants that take-over.
+func isSuspended(s *cluster.State) bool { return s.Primary.Suspended && s.Primary.Order.ID == "" }
+
 // checkChosen fails unless a copy may take over. The successor that an order names has that right only while it is ready, so that
 // the database does not stay down for it.
 func checkChosen(s *cluster.State, name string) error {
@@ -35,7 +38,7 @@ func checkChosen(s *cluster.State, name string) error {
 	switch {
 	case p.Order.To != name && slices.ContainsFunc(readySpares(s), isNamed):
 		return fmt.Errorf("the failover is ordered to %s", p.Order.To)
-	case p.Suspended && p.Order.ID == "" && name != p.Server:
+	case isSuspended(s) && name != p.Server:
 		return errSuspended
 	}
 	return nil
@@ -63,11 +66,11 @@ func findSpare(s *cluster.State, wanted string) (string, error) {
 }
 
 // Suspend keeps the spares from taking over by themselves, or lets them again.
-func (c *Coordinator) Suspend(ctx context.Context, isSuspended bool) error {
+func (c *Coordinator) Suspend(ctx context.Context, suspends bool) error {
 	if err := c.cluster.State().CheckSenderFormat(); err != nil {
 		return err
 	}
-	_, err := c.cluster.Propose(ctx, &command.SuspendFailover{Suspended: isSuspended})
+	_, err := c.cluster.Propose(ctx, &command.SuspendFailover{Suspended: suspends})
 	return err
 }
 
@@ -85,7 +88,7 @@ const (
 func (c *Coordinator) Succession() Succession {
 	s := c.cluster.State()
 	switch {
-	case s.Primary.Suspended, c.checkUnattended(s, c.isAlive) != nil:
+	case isSuspended(s), c.checkUnattended(s, c.isAlive) != nil:
 		return NoSuccessor
 	case len(readySpares(s)) == 0:
 		return OwnMachine

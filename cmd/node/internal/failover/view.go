@@ -212,9 +212,12 @@ func (c *Coordinator) WhyUnreachable(ctx context.Context) string {
 			report = &pb.NodeProgress{FollowState: own.State, FollowMessage: own.Message}
 		}
 		switch {
-		case follow.LacksSender(report.GetFollowMessage()), report.FeederAddress() != "":
+		case report == nil && c.isAlive(m):
+			others++
+		case report == nil:
+		case follow.LacksSender(report.FollowMessage), report.FeederAddress() != "":
 			unconnected = append(unconnected, m.Name)
-		case report.GetFollowState() == follow.StateStreaming, report == nil && c.isAlive(m):
+		case report.FollowState == follow.StateStreaming:
 			others++
 		}
 	}
