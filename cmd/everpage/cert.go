@@ -99,7 +99,7 @@ A client certificate has one of these roles:
   everpage cert list
   everpage cert revoke backup-check`,
 	}
-	c.AddCommand(newCertIssue(g), newCertToken(g), newCertList(g), newCertRevoke(g),
+	c.AddCommand(newCertIssue(g), newCertToken(g), newCertList(g), newCertAuthority(g), newCertRevoke(g),
 		g.rotate("init", "Enable certificates in a cluster that has none", `Create certificates for a cluster that was created with --insecure or by an older release. Then
 restart the other nodes one at a time, with a token and without --insecure:
 
@@ -263,6 +263,25 @@ type certificateView struct {
 	State   string    `json:"state"`
 	Serial  string    `json:"serial"`
 	Sources []string  `json:"sources,omitempty"` // to which it is limited
+}
+
+func newCertAuthority(g *globals) *cobra.Command {
+	return &cobra.Command{
+		Use:   "authority",
+		Short: "Print the certificate of the cluster's CA",
+		Long: `Print the trusted certificate authorities in PEM: one, or two during a rotation. With that file as
+sslrootcert, a client verifies the server of "everpage primary" and the SQL endpoint. It holds no
+secret.`,
+		Example: `  everpage cert authority >everpage-ca.crt`,
+		Args:    cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			text, err := g.authorities(cmd.Context())
+			if err != nil {
+				return err
+			}
+			return g.printf(cmd.OutOrStdout(), map[string]string{"authorities": string(text)}, "%s", text)
+		},
+	}
 }
 
 func newCertList(g *globals) *cobra.Command {

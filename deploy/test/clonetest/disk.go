@@ -171,3 +171,9 @@ func parentsOf() (map[int]int, error) {
 	}
 	return parents, err
 }
+
+// Freeze makes every write wait until Thaw, as on a disk that hangs.
+func (d *Disk) Freeze(ctx context.Context) error { return command(ctx, "fsfreeze", "--freeze", d.dir) }
+
+// Thaw ends a Freeze.
+func (d *Disk) Thaw(ctx context.Context) error { return command(ctx, "fsfreeze", "--unfreeze", d.dir) }

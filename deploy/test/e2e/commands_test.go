@@ -245,6 +245,7 @@ func (u *tour) histories() {
 	u.run("history hand-over --cancel", "will not take over")
 	u.run("history resume", "wait for no other machine")
 	u.run("cert token db", "")
+	u.run("cert authority", "BEGIN CERTIFICATE")
 	u.ran = append(u.ran, "primary") // in TestPrimaryFailsOver
 	u.run("detach", "dropped slot")
 	want(u.t, u.vars["primary"], "select count(*) from pg_replication_slots where slot_name like '%node1'", "0")

@@ -4,6 +4,7 @@ package e2e
 
 import (
 	"bytes"
+	"context"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -39,9 +40,27 @@ var failoverFaults = []failoverFault{
 	{"partition-with-a-node", (*failoverSite).cutWithNode},
 	{"power-cut", (*failoverSite).cutPower},
 	{"power-cut-with-a-node", (*failoverSite).cutPowerWithNode},
-	{"lagging-node", (*failoverSite).leaveNodeBehind},
-	{"restarted-nodes", (*failoverSite).restartNodes},
+	{"hung-postmaster", func(s *failoverSite, holder int) { s.hangUntilReplaced(holder, s.postmasterOf(s.copies[holder])) }},
+	{"hung-mount", func(s *failoverSite, holder int) { s.hangUntilReplaced(holder, s.mountOf(s.copies[holder])) }},
+	{"hung-disk", (*failoverSite).hangDisk},
+	{"hung-take-over", (*failoverSite).hangTakeOver},
+	{"link-between-nodes", harmless((*failoverSite).cutLinkBetweenNodes)},
+	{"link-to-a-node", harmless((*failoverSite).cutLinkToNode)},
+	{"lagging-node", harmless((*failoverSite).leaveNodeBehind)},
+	{"restarted-nodes", harmless((*failoverSite).restartNodes)},
 	{"lost-nodes", (*failoverSite).loseNodes},
+}
+
+// harmless requires that the same server runs after a fault as before.
+func harmless(inject func(s *failoverSite, holder int)) func(s *failoverSite, holder int) {
+	return func(s *failoverSite, holder int) {
+		postmaster := s.postmasterOf(s.copies[holder])
+		inject(s, holder)
+		s.awaitWell()
+		if s.holder() != holder || s.postmasterOf(s.copies[holder]) != postmaster {
+			s.t.Error("a healthy primary was replaced")
+		}
+	}
 }
 
 // drawSchedule has each fault whose name matches a pattern about equally often.
@@ -91,6 +110,48 @@ func (s *failoverSite) freezeBriefly(holder int) {
 	s.mayBeStale.Store(true)
 	defer s.copies[holder].Freeze()()
 	s.aroundPeriod()
+}
+
+// hangUntilReplaced leaves it to the holder to kill the process.
+func (s *failoverSite) hangUntilReplaced(holder, pid int) {
+	noError(s.t, syscall.Kill(pid, syscall.SIGSTOP))
+	s.awaitSuccessor(holder)
+}
+
+func (s *failoverSite) freezeDisk(machine int) (thaw func()) {
+	noError(s.t, s.disks[machine].Freeze(s.t.Context()))
+	return func() { noError(s.t, s.disks[machine].Thaw(context.Background())) }
+}
+
+func (s *failoverSite) hangDisk(holder int) {
+	defer s.freezeDisk(holder)()
+	s.awaitSuccessor(holder)
+}
+
+// hangTakeOver has the spare acquire the lock with a disk that hangs. The former holder must get the primary back.
+func (s *failoverSite) hangTakeOver(holder int) {
+	spare := s.copies[1-holder]
+	defer s.freezeDisk(1 - holder)()
+	noError(s.t, s.copies[holder].Stop())
+	s.awaitView("the spare has the lock", func(v *pb.PrimaryView) bool { return v.Holder.GetAddress() == spare.Address })
+	noError(s.t, s.copies[holder].Start())
+	s.awaitSuccessor(1 - holder)
+}
+
+// threePeriods is more than any timer of the lock needs.
+func (s *failoverSite) threePeriods() { noError(s.t, retry.Sleep(s.t.Context(), 9*time.Second)) }
+
+func (s *failoverSite) cutLinkBetweenNodes(int) {
+	ends := s.random.Perm(siteNodes)
+	defer s.cut(ends[0], "drop", "drop", ends[1])()
+	s.threePeriods()
+	s.wantCommits()
+}
+
+func (s *failoverSite) cutLinkToNode(holder int) {
+	defer s.cut(siteNodes+holder, "drop", "drop", s.random.IntN(siteNodes))()
+	s.threePeriods()
+	s.wantCommits()
 }
 
 // cut parts a machine from some others. The clients still reach it.

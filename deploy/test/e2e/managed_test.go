@@ -109,6 +109,11 @@ func (m *managed) addSpare() *primarytest.Copy {
 func (m *managed) startSpare(c *primarytest.Copy, args ...string) {
 	m.t.Helper()
 	noError(m.t, c.Start(args...))
+	m.awaitSpare(c)
+}
+
+func (m *managed) awaitSpare(c *primarytest.Copy) {
+	m.t.Helper()
 	m.awaitView("the copy is a spare", func(v *pb.PrimaryView) bool {
 		return slices.ContainsFunc(v.Spares, func(x *pb.PrimaryCopy) bool { return x.Address == c.Address && x.Problem == "" })
 	})

@@ -170,12 +170,8 @@ func (m *managed) restartWith(c *primarytest.Copy, settings ...string) {
 
 // writeHBA replaces the pg_hba.conf of a copy's server, and has it reloaded.
 func (m *managed) writeHBA(c *primarytest.Copy, content string) {
-	data := filepath.Join(c.Home(), "data")
-	noError(m.t, os.WriteFile(filepath.Join(data, "pg_hba.conf"), []byte(content), 0o600))
-	firstLine, _, _ := strings.Cut(textOfFile(m.t, filepath.Join(data, "postmaster.pid")), "\n")
-	postmaster, err := strconv.Atoi(firstLine)
-	noError(m.t, err)
-	noError(m.t, syscall.Kill(postmaster, syscall.SIGHUP))
+	noError(m.t, os.WriteFile(filepath.Join(c.Home(), "data", "pg_hba.conf"), []byte(content), 0o600))
+	noError(m.t, syscall.Kill(m.postmasterOf(c), syscall.SIGHUP))
 }
 
 // heldLoad commits in sessions that were opened before the server stopped admitting any.
