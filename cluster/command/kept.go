@@ -23,6 +23,8 @@ type KeptFiles struct {
 	Directory string `json:",omitempty"`
 	Sequence  uint64 `json:",omitempty"` // orders the records of one directory
 	Flushed   pg.LSN `json:",omitempty"` // no file refers to later WAL
+	// Base is the Sequence of the record whose chunks it reuses, or 0 if all have just been sent.
+	Base uint64 `json:",omitempty"`
 
 	Parts      []KeptPart `json:",omitempty"` // that have any file
 	Slots      []KeptSlot `json:",omitempty"` // that are persistent

@@ -25,6 +25,8 @@ func putKeptFiles(s *State, c *command.PutKeptFiles) error {
 		return refuse("the directory is fenced by the take-over of %s", s.TakeOvers.Pending.Holder)
 	case s.Primary.Recovery != nil:
 		return refuse("the recovered nodes have yet to find the latest primary")
+	case c.Base != 0 && (!s.Primary.Kept.Current || known.Directory != c.Directory || known.Sequence < c.Base):
+		return refuse("the nodes lack the previous record of the kept files")
 	case known.Directory == c.Directory && known.Sequence >= c.Sequence && !reflect.DeepEqual(known, c.KeptFiles):
 		return refuse("the nodes have a later record of the kept files")
 	}

@@ -161,7 +161,11 @@ func TestKeptFilesAreFencedWithTheWAL(t *testing.T) {
 	l.must(forced)
 	l.follow("fourth")
 	wantKept("second", false)
+	partial := put("fourth", 2)
+	partial.Base = 1
+	l.refused(partial, "lack the previous record")
 	l.must(put("fourth", 1))
+	l.must(partial)
 	wantKept("fourth", true)
 }
 

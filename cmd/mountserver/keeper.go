@@ -170,16 +170,21 @@ func (k *keeper) attempt(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, keepTimeout)
 	defer cancel()
 	err := k.send(ctx, parts)
-	if err != nil {
-		k.mark(parts...)
+	if err != nil { // the nodes that answer next may have been recovered, and have no chunk
+		k.mark(keptfiles.Parts...)
 	}
 	return err
 }
 
 // send stores some parts. k.storing is held.
 func (k *keeper) send(ctx context.Context, parts []keptfiles.Part) error {
-	k.record.Sequence = max(k.record.Sequence+1, uint64(time.Now().UnixMicro())) // above those of an earlier mount
 	record := k.record
+	record.Base = k.record.Sequence
+	if len(parts) == len(keptfiles.Parts) {
+		record.Base = 0
+	}
+	record.Sequence = max(k.record.Sequence+1, uint64(time.Now().UnixMicro())) // above those of an earlier mount
+	k.record.Sequence = record.Sequence
 	var chunks [][]byte
 	for _, part := range parts {
 		more, err := k.pack(part, &record)

@@ -210,3 +210,29 @@ func (m *managed) removeCurrentSegment() string {
 	})
 	return segment
 }
+
+// The first record that recovered nodes get must not rely on parts that only the lost ones had.
+func TestRecoveryGetsAllKeptFiles_Slow(t *testing.T) {
+	t.Parallel()
+	m := newManaged(t, 1)
+	holder := m.create()
+	spare := m.addSpare()
+	m.must(createPhysicalSlot)
+	m.node().Must(t, "backup", "now")
+	session := openSession(t, m.url())
+	m.killNodes()
+	changed := make(chan error, 1)
+	go func() {
+		_, err := session.Exec(t.Context(), "alter system set work_mem = '7MB'")
+		changed <- err
+	}()
+	m.recoverNode()
+	noError(t, <-changed)
+	m.awaitHolder(holder)
+	m.awaitSpare(spare)
+
+	noError(t, holder.KillMachine())
+	m.awaitHolder(spare)
+	want(t, m.url(), "show work_mem", "7MB")
+	want(t, m.url(), userSlots, "replica")
+}
