@@ -31,6 +31,11 @@ type copyHost struct {
 
 	slowBy atomic.Int64 // the percentage by which its clock takes longer
 
+	disk               hang
+	diskKeepsProcesses atomic.Bool // from exiting, while it hangs
+	steps              [stepCount]hang
+	delays             [stepCount]atomic.Int64 // a time.Duration for each step
+
 	mu          sync.Mutex
 	directories []*directory
 }
@@ -59,6 +64,8 @@ type copyProcess struct {
 	nodes   map[string]*machine // by those
 	cancel  context.CancelFunc
 	done    chan struct{}
+	life    context.Context // ends when it is killed
+	endLife context.CancelFunc
 
 	terminated bool   // by the script
 	unmount    func() // ends the last mount; only the copy's goroutine uses it
@@ -93,6 +100,7 @@ func (h *copyHost) start() {
 	ctx, cancel := context.WithCancel(s.w.ctx)
 	p := &copyProcess{copyHost: h, network: s.w.network.Host(h.ip), cancel: cancel, done: make(chan struct{})}
 	h.process = p
+	p.life, p.endLife = context.WithCancel(s.w.ctx)
 	p.unmount = func() {}
 	p.servers = addresses(s.w.machines)
 	p.nodes = map[string]*machine{}
@@ -133,7 +141,7 @@ func (h *copyHost) terminate() {
 
 // terminateServer is terminate, but only while a server runs.
 func (h *copyHost) terminateServer() {
-	if server := h.lastServer(); server != nil && !server.hasExited() {
+	if h.runningServer() != nil {
 		h.terminate()
 	}
 }
@@ -149,6 +157,7 @@ func (h *copyHost) crash() {
 	p.state.Lock()
 	p.killed = true
 	p.state.Unlock()
+	p.endLife()
 	h.crashServer()
 	h.thaw()
 	p.cancel()
@@ -180,9 +189,22 @@ func (h *copyHost) lastServer() *copyServer {
 	if h.process == nil {
 		return nil
 	}
-	h.process.state.Lock()
-	defer h.process.state.Unlock()
-	return h.process.server
+	return h.process.currentServer()
+}
+
+func (p *copyProcess) currentServer() *copyServer {
+	p.state.Lock()
+	defer p.state.Unlock()
+	return p.server
+}
+
+// runningServer returns nil if the last server has ended.
+func (h *copyHost) runningServer() *copyServer {
+	server := h.lastServer()
+	if server == nil || server.hasEnded() {
+		return nil
+	}
+	return server
 }
 
 // freeze suspends the machine. Its goroutines go on, but nothing that they do takes effect until it thaws.
@@ -251,6 +273,9 @@ func (p *copyProcess) proceed() error {
 
 // Directories implements primary.Machine.
 func (p *copyProcess) Directories() (list []primary.Directory, _ error) {
+	if err := p.disk.wait(p.life); err != nil {
+		return nil, err
+	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for _, d := range p.directories {
@@ -276,7 +301,7 @@ func (h *copyHost) directory(id string) *directory {
 func (p *copyProcess) HasHeldDatabase() bool { return true }
 
 // Check implements primary.Machine.
-func (p *copyProcess) Check(context.Context, *pageapi.Client) error { return p.proceed() }
+func (p *copyProcess) Check(context.Context, *pageapi.Client) error { return p.begin(stepCheck) }
 
 // Seed implements primary.Machine. No copy has the option that needs it.
 func (p *copyProcess) Seed(context.Context, string) (primary.Seed, error) {
@@ -286,7 +311,7 @@ func (p *copyProcess) Seed(context.Context, string) (primary.Seed, error) {
 // Deliver implements primary.Machine. A simulated server has no files to pass on.
 func (p *copyProcess) Deliver(_ context.Context, id string) (pg.LSN, error) {
 	d := p.directory(id)
-	if err := p.proceed(); err != nil || d == nil {
+	if err := p.begin(stepDeliver); err != nil || d == nil {
 		return 0, err
 	}
 	return pg.LSN(d.shutdown.Load()), nil
@@ -297,11 +322,20 @@ func (p *copyProcess) Retire(_ context.Context, id string) error {
 	p.unmount()
 	time.Sleep(time.Second) // for the disk
 	d := p.directory(id)
-	if err := p.proceed(); err != nil || d == nil {
+	if err := p.begin(stepRetire); err != nil || d == nil {
 		return err
 	}
 	d.sealed.Store(d.shutdown.Load())
 	return nil
+}
+
+// Reach implements primary.Machine.
+func (p *copyProcess) Reach(ctx context.Context, pages *pageapi.Client, at pageapi.Position) (pageapi.Position, error) {
+	p.managed.checkMayFence(p.copyHost)
+	ctx, cancel := context.WithTimeout(ctx, commandTimeout)
+	defer cancel()
+	_, err := pages.Snapshot(ctx, at)
+	return at, err
 }
 
 // Write implements primary.Machine.
@@ -316,7 +350,7 @@ func (p *copyProcess) Write(ctx context.Context, command *takeover.TakeOver, mou
 	if err := t.writeDirectory(ctx, command.Admin); err != nil {
 		return err
 	}
-	if err := p.proceed(); err != nil {
+	if err := p.begin(stepWrite); err != nil {
 		return err
 	}
 	d := &directory{takeOver: t, host: p.copyHost, forced: m.isForced(command.Order), secret: mountID}
@@ -339,6 +373,9 @@ func (h *copyHost) checkClient(client net.Addr) {
 
 // Start implements primary.Machine.
 func (p *copyProcess) Start(_ context.Context, id string) (primary.Server, error) {
+	if err := p.begin(stepStart); err != nil {
+		return nil, err
+	}
 	d, err := p.open(id)
 	if err != nil {
 		return nil, err
@@ -360,15 +397,15 @@ func (p *copyProcess) Start(_ context.Context, id string) (primary.Server, error
 	d.sealed.Store(0)
 	d.mayLag.Store(false)
 	ctx, cancel := context.WithCancel(d.source.w.ctx)
-	server := &copyServer{process: p, directory: d, mount: mount, exited: make(chan struct{}), interrupt: cancel}
+	server := &copyServer{process: p, directory: d, mount: mount, running: ctx, interrupt: cancel, exited: make(chan struct{})}
 	p.server = server
 	p.managed.processes.Go(func() { server.run(ctx) })
 	return server, nil
 }
 
-// open returns a directory that must exist, once the machine is not frozen.
+// open returns a directory that must exist, once the machine is not frozen and its disk answers.
 func (p *copyProcess) open(id string) (*directory, error) {
-	if err := p.proceed(); err != nil {
+	if err := p.useDisk(); err != nil {
 		return nil, err
 	}
 	d := p.directory(id)
@@ -386,6 +423,7 @@ func (p *copyProcess) mount(d *directory) (*copyMount, error) {
 	}
 	mount := p.newMount(d, client)
 	ctx, cancel := context.WithCancel(d.source.w.ctx)
+	mount.stopSending = cancel
 	var sending sync.WaitGroup
 	sending.Go(func() {
 		defer client.Close()
@@ -409,7 +447,7 @@ func (p *copyProcess) DeliverWAL(ctx context.Context, pages *pageapi.Client, id 
 
 // Remove implements primary.Machine.
 func (p *copyProcess) Remove(_ context.Context, id string) error {
-	if err := p.proceed(); err != nil {
+	if err := p.begin(stepRemove); err != nil {
 		return err
 	}
 	if d := p.directory(id); d != nil {
@@ -425,23 +463,3 @@ func (p *copyProcess) Remove(_ context.Context, id string) error {
 func (h *copyHost) lateness() time.Duration {
 	return primary.DefaultPeriod * time.Duration(h.slowBy.Load()) / 100
 }
-
-// Reach implements primary.Machine. Write waits.
-func (p *copyProcess) Reach(_ context.Context, _ *pageapi.Client, at pageapi.Position) (pageapi.Position, error) {
-	return at, nil
-}
-
-// Probe implements primary.Server.
-func (s *copyServer) Probe(context.Context, primary.Part) error { return nil }
-
-// Certify implements primary.Server.
-func (s *copyServer) Certify(context.Context, *pageapi.Client, []string) error { return nil }
-
-// IsOpen implements primary.Server.
-func (s *copyServer) IsOpen() bool { return !s.hasExited() }
-
-// Reload implements primary.Server.
-func (s *copyServer) Reload() {}
-
-// Abort implements primary.Server.
-func (s *copyServer) Abort() {}

@@ -24,6 +24,9 @@ type copyMount struct {
 	directory *directory
 	sender    *walsender.Sender
 	tap       *walTap
+
+	requests    hang               // of its server. The sender goes on, so the nodes notice nothing.
+	stopSending context.CancelFunc // nil if it only delivers
 }
 
 func (p *copyProcess) newMount(d *directory, client *pageapi.Client) *copyMount {
@@ -47,6 +50,11 @@ func (m *copyMount) markFollowed(cluster string) error {
 
 // answer logs in to the server from its own machine.
 func (m *copyMount) answer(ctx context.Context, question json.RawMessage) (json.RawMessage, error) {
+	if running := m.process.currentServer(); running != nil {
+		if err := running.postmaster.wait(ctx); err != nil {
+			return nil, err
+		}
+	}
 	server := m.directory.successor
 	via := stream.Connector{Network: m.process.network}
 	conn, err := via.Connect(ctx, server.Conninfo(), stream.SQL, "everpage mount")
@@ -58,13 +66,24 @@ func (m *copyMount) answer(ctx context.Context, question json.RawMessage) (json.
 	return inquiry.Answer(ctx, inquiry.Session{Conn: conn, Identity: identity, Trials: &inquiry.Trials{}}, question)
 }
 
+// serve waits until the mount can answer a request.
+func (m *copyMount) serve(ctx context.Context) error {
+	if err := m.requests.wait(ctx); err != nil {
+		return err
+	}
+	return m.process.disk.wait(ctx)
+}
+
 // flush is fdatasync. It returns once the nodes have the WAL that the server has written so far, and lets those commits return.
 func (m *copyMount) flush(ctx context.Context) (pg.LSN, error) {
+	if err := m.serve(ctx); err != nil {
+		return 0, err
+	}
 	server := m.directory.successor
 	end := server.End()
 	m.sender.Offer(end)
 	flushErr := m.sender.Await(ctx, end)
-	if err := errors.Join(flushErr, m.process.proceed()); err != nil {
+	if err := errors.Join(flushErr, m.serve(ctx), m.process.proceed()); err != nil {
 		return 0, err
 	}
 	server.EndFlush(end, m.tap.requireMajority(end))

@@ -7,11 +7,21 @@ import (
 	"sync"
 	"time"
 
+	"everpage/cmd/primary"
+	"everpage/pageapi"
 	"everpage/wal/pg"
+	"everpage/wal/retry"
 )
 
 // safeLateness is within the margin that the primary lock leaves for clocks.
 const safeLateness = time.Second
+
+// These are as in package machine.
+const (
+	killDelay        = 2 * time.Second        // after which a postmaster that ignores SIGQUIT gets SIGKILL
+	terminationDelay = 500 * time.Millisecond // after which a shutdown lets paused sessions continue
+	stallLimit       = 65 * time.Second       // after which a shutdown that does nothing is killed
+)
 
 // serverPhase is how far a server has come.
 type serverPhase int
@@ -27,8 +37,12 @@ type copyServer struct {
 	process   *copyProcess
 	directory *directory
 	mount     *copyMount
+	running   context.Context    // ends with its sessions
+	interrupt context.CancelFunc // ends running
 	exited    chan struct{}
-	interrupt context.CancelFunc // ends run
+
+	postmaster hang // it starts no session and handles no signal, but the sessions that exist go on
+	paused     hang // by the command
 
 	mu         sync.Mutex
 	phase      serverPhase
@@ -62,7 +76,7 @@ func (s *copyServer) noteFlush(flushed pg.LSN) (isLast bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	switch {
-	case s.hasExited():
+	case s.hasEnded():
 	case s.phase == serverStarting:
 		s.phase = serverServing
 	case s.phase == serverStopping && flushed > s.checkpoint:
@@ -96,6 +110,11 @@ func (s *copyServer) setPause(at time.Time) {
 	s.mu.Lock()
 	s.pauseAt = at
 	s.mu.Unlock()
+	if at.IsZero() {
+		s.paused.end()
+	} else {
+		s.paused.begin()
+	}
 	s.apply()
 }
 
@@ -104,7 +123,7 @@ func (s *copyServer) apply() {
 	isFrozen := s.process.isFrozen()
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.hasExited() {
+	if s.hasEnded() {
 		return
 	}
 	isPaused := isFrozen || s.phase == serverStarting || (!s.pauseAt.IsZero() && !time.Now().Before(s.pauseAt))
@@ -121,6 +140,22 @@ func (s *copyServer) ShutDown() {
 	if s.process.proceed() != nil {
 		return
 	}
+	s.paused.end()
+	stalled := time.AfterFunc(stallLimit, s.exit)
+	context.AfterFunc(s.running, func() { stalled.Stop() })
+	if !s.postmaster.isOn() {
+		s.handleShutdown()
+		return
+	}
+	time.AfterFunc(terminationDelay, func() { s.setPause(time.Time{}) })
+	s.process.managed.processes.Go(func() {
+		if s.postmaster.wait(s.running) == nil {
+			s.handleShutdown()
+		}
+	})
+}
+
+func (s *copyServer) handleShutdown() {
 	if !s.beginShutdown() {
 		s.exit()
 	}
@@ -130,7 +165,7 @@ func (s *copyServer) ShutDown() {
 func (s *copyServer) beginShutdown() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.hasExited() || s.phase != serverServing {
+	if s.hasEnded() || s.phase != serverServing {
 		return false
 	}
 	s.phase = serverStopping
@@ -146,26 +181,71 @@ func (s *copyServer) Kill() {
 	}
 }
 
+// exit ends its sessions. Its processes may linger.
 func (s *copyServer) exit() {
+	s.process.managed.checkMayEnd(s)
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.hasExited() {
+	if s.hasEnded() {
 		return
 	}
 	s.directory.successor.Stop()
 	s.directory.answers.Store(false)
 	s.interrupt()
-	close(s.exited)
+	s.process.managed.processes.Go(s.linger)
+}
+
+// linger closes s.exited once no process waits for anything. A wait fails only with the machine, which ends them too.
+func (s *copyServer) linger() {
+	defer close(s.exited)
+	life := s.process.life
+	if s.postmaster.isOn() {
+		_ = retry.Sleep(life, killDelay)
+	}
+	_ = s.mount.requests.wait(life)
+	if s.process.diskKeepsProcesses.Load() {
+		_ = s.process.disk.wait(life)
+	}
+}
+
+// Abort implements primary.Server.
+func (s *copyServer) Abort() {
+	if s.process.proceed() == nil {
+		s.mount.stopSending()
+		s.mount.requests.end()
+	}
 }
 
 // Exited implements primary.Server.
 func (s *copyServer) Exited() <-chan struct{} { return s.exited }
 
-func (s *copyServer) hasExited() bool {
-	select {
-	case <-s.exited:
-		return true
-	default:
-		return false
+func (s *copyServer) hasEnded() bool { return s.running.Err() != nil }
+
+// Probe implements primary.Server. A part is silent while one that it depends on hangs.
+func (s *copyServer) Probe(ctx context.Context, part primary.Part) error {
+	if err := s.process.useDisk(); err != nil || part == primary.PartDisk {
+		return err
 	}
+	if err := s.mount.requests.wait(ctx); err != nil || part == primary.PartMount {
+		return err
+	}
+	if err := s.postmaster.wait(ctx); err != nil {
+		return err
+	}
+	return s.paused.wait(ctx)
 }
+
+// Certify implements primary.Server.
+func (s *copyServer) Certify(context.Context, *pageapi.Client, []string) error {
+	return s.process.useDisk()
+}
+
+// IsOpen implements primary.Server.
+func (s *copyServer) IsOpen() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.phase != serverStarting && !s.hasEnded()
+}
+
+// Reload implements primary.Server.
+func (s *copyServer) Reload() {}

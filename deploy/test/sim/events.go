@@ -17,7 +17,8 @@ var faults = map[string]func(*world, *arguments){
 	"set-back":  (*world).setBack,                 // NODES: kill, and restart from the last snapshot
 	"recover":   (*world).recoverEvent,            // lose all nodes, and start node1 with --recover
 
-	"damage-spool": (*world).damageSpool, // NODES [how=truncate|corrupt|delete]: kill, and lose the newest WAL
+	"damage-spool": (*world).damageSpool,             // NODES [how=truncate|corrupt|delete]: kill, and lose the newest WAL
+	"fill-disk":    eachMachine((*machine).fillDisk), // NODES: they cannot store the WAL of "everpage primary"
 
 	"start-empty":     (*world).startEmpty,     // NODE: lose-disk, then run it for a while without --join
 	"second-instance": (*world).secondInstance, // run a copy of the only node beside it, until that exits
@@ -56,6 +57,10 @@ var faults = map[string]func(*world, *arguments){
 	"freeze":       eachCopy((*copyHost).freeze),      // COPIES
 	"drift":        (*world).drift,                    // COPIES by=PERCENT: a slow clock, which pauses the server late
 
+	// A STEP is one of check, write, start, deliver, retire and remove.
+	"hang": (*world).hangPart, // COPIES server|mount|disk|STEP [killable]: a killable disk lets killed processes exit
+	"slow": (*world).slowStep, // COPIES STEP by=DURATION
+
 	"drop-slot-of": (*world).dropSlotOf,               // NODE
 	"readdress":    eachMachine((*machine).readdress), // NODES that are stopped
 }
@@ -88,6 +93,10 @@ var steps = map[string]func(*world, *arguments){
 	"manage":       (*world).manage, // [copies=2]: hand the primary over to "everpage primary"
 	"mend-copies":  func(_ *world, a *arguments) { a.managed().restart() },
 	"await-commit": (*world).awaitCommit, // DURATION
+	"await-spares": (*world).awaitSpares,
+	"protect":      (*world).protect, // the holder's server must neither end nor be fenced, until unprotect
+	"unprotect":    (*world).unprotect,
+	"free-disk":    eachMachine((*machine).freeDisk), // NODES: reverts fill-disk
 
 	"heal":          func(w *world, _ *arguments) { w.heal() },
 	"drill":         func(w *world, _ *arguments) { w.drill() },
@@ -157,7 +166,8 @@ var commands = map[string]func(*world, *arguments) error{
 	"start-successor": (*world).startSuccessor, // NAME [address=new|same|both]: and attach it, unless the address is the same
 	"give-back":       (*world).giveBack,       // NAME [via=NODES] [background]
 
-	"fail-over": (*world).orderFailover,   // [force] [target]: the target is the same commit as keep
+	"fail-over": (*world).orderFailover,   // [force] [target] [to=COPY|spare]: the target is the same commit as keep
+	"suspend":   (*world).suspendFailover, // [undo]
 	"resume":    (*world).confirmRecovery, // without the machines that have not reported to recovered nodes
 
 	"issue":  (*world).issue,  // NAME ROLE: a certificate
@@ -208,6 +218,7 @@ var queries = map[string]func(*world, *arguments) []string{
 	"ack-delay":      (*world).printDelay,
 	"take-overs":     (*world).printTakeOvers,
 	"copies":         (*world).printCopies,
+	"holder":         (*world).printHolder,
 	"refusal":        (*world).printRefusal,
 	"quorum":         (*world).printQuorum,
 	"warnings":       (*world).printWarnings,

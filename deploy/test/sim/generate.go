@@ -179,6 +179,7 @@ func (g *generator) round() {
 	}
 	if g.copies > 0 {
 		kinds = append(kinds, g.minority, g.minority, g.loseAllDisks, g.missFailovers, g.missFailovers)
+		kinds = append(kinds, g.sickHolder, g.sickHolder, g.sickHolder, g.healthyHolder, g.healthyHolder, g.healthyHolder)
 	}
 	if g.copies > 0 && g.nodes >= 3 && !g.fewDirect {
 		kinds = append(kinds, g.damageSpool, g.damageSpool, g.damageSpool)

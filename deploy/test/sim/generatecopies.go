@@ -19,7 +19,7 @@ func (g *generator) someCopies() string {
 // copyFault mostly lets the failover begin, so that the next events meet it.
 func (g *generator) copyFault() {
 	copies := g.someCopies()
-	switch g.IntN(12) {
+	switch g.IntN(16) {
 	case 0, 1:
 		g.add("crash-server holder")
 	case 2:
@@ -30,7 +30,9 @@ func (g *generator) copyFault() {
 	case 4, 5:
 		g.cutCopy(copies)
 	case 6:
-		g.add("try fail-over%s", choose(g, "", "", "", " force", " target"))
+		g.add("try fail-over%s", choose(g, "", "", "", " force", " target", " to=spare"))
+	case 7, 8, 9, 10:
+		g.add("hang %s %s", copies, g.someHang())
 	default:
 		g.add("%s %s", choose(g, "stop-copy", "stop-copy", "kill-copy", "crash-copy", "lose-copy"), copies)
 	}

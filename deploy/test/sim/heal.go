@@ -31,6 +31,7 @@ func (w *world) heal() {
 		s.restart()
 	}
 	for _, m := range w.machines {
+		m.freeDisk()
 		m.giveRightStore()
 		m.start()
 	}

@@ -12,6 +12,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"everpage/deploy/test/sim/simpg"
@@ -25,6 +26,7 @@ type managed struct {
 	source    *source
 	hosts     []*copyHost
 	processes sync.WaitGroup
+	protected atomic.Pointer[copyServer] // see protect; any goroutine may use it
 
 	// mayBeRefused is true if commits or pages may have been only on the holder, since the cluster last healed.
 	mayBeRefused bool
@@ -75,10 +77,7 @@ func (a *arguments) managed() *managed {
 
 // hostsNamed takes copy1 and so on, holder, spares, or copies for all.
 func (m *managed) hostsNamed(name string) []*copyHost {
-	isHolder := func(h *copyHost) bool {
-		server := h.lastServer()
-		return server != nil && !server.hasExited()
-	}
+	isHolder := func(h *copyHost) bool { return h.runningServer() != nil }
 	return slices.DeleteFunc(slices.Clone(m.hosts), func(h *copyHost) bool {
 		switch name {
 		case "copies":
@@ -114,6 +113,7 @@ func (w *world) drift(a *arguments) {
 func (m *managed) restart() {
 	for _, h := range m.hosts {
 		h.slowBy.Store(0)
+		h.endHangs()
 		h.thaw()
 		h.start()
 	}
@@ -128,6 +128,7 @@ func (m *managed) startDue() {
 }
 
 func (m *managed) close() {
+	m.protected.Store(nil)
 	for _, h := range m.hosts {
 		h.crash()
 	}
@@ -137,6 +138,11 @@ func (m *managed) close() {
 func (w *world) orderFailover(a *arguments) error {
 	m := a.managed()
 	order := &pb.FailoverOrder{Id: rand.Text(), Force: a.flag("force")}
+	var err error
+	order.To, err = m.successorNamed(a.option("to", ""))
+	if err != nil {
+		return err
+	}
 	if a.flag("target") {
 		_, at, err := m.source.newestReadable()
 		if err != nil {
@@ -281,19 +287,21 @@ func (w *world) printQuorum(a *arguments) []string {
 	return []string{fmt.Sprintf("quorum: %s; changes: %t", status.Primary.Setting, status.Primary.QuorumChanges)}
 }
 
-// awaitCommit requires that some server confirms a new commit in time.
+// awaitCommit requires that a server that admits clients confirms a new commit in time.
 func (w *world) awaitCommit(a *arguments) {
 	m := a.managed()
 	limit := a.duration(a.next())
 	began := time.Now()
-	w.await("a commit", limit, func() error {
-		m.startDue()
-		if !slices.ContainsFunc(m.confirmed(), func(c *simpg.Commit) bool { return c.Time.After(began) }) {
+	isNew := func(c *simpg.Commit) bool { return c.Time.After(began) && m.isServed(c) }
+	for !slices.ContainsFunc(m.confirmed(), isNew) {
+		if time.Since(began) > limit {
 			view, err := m.view()
-			return errors.Join(fmt.Errorf("none is confirmed: %v", view), err)
+			w.failf("no commit is confirmed within %s: %v, %v", limit, view, err)
 		}
-		return nil
-	})
+		m.startDue()
+		time.Sleep(time.Second)
+	}
+	w.log.Info("SIM commit is confirmed", "after", time.Since(began), "limit", limit)
 }
 
 // confirmed returns the commits that have waited for nodes, and have returned to their clients.
