@@ -44,7 +44,7 @@ zsh_completion=share/zsh/site-functions/_everpage
 fish_completion=share/fish/vendor_completions.d/everpage.fish
 sysusers=lib/sysusers.d/everpage.conf
 units=(everpage.service everpage-clones.service everpage-clones@.service everpage-sql.service everpage-prove.service everpage-prove.timer everpage-prove@.service everpage-prove@.timer
-	everpage-copy.service everpage-copy.timer everpage-part@.service everpage-primary.service)
+	everpage-copy.service everpage-copy.timer everpage-part@.service everpage-primary.service everpage-primary@.service)
 
 # put FILE PATH copies a file to a path below the prefix.
 put() {
@@ -92,7 +92,7 @@ install_all() {
 	(
 		cd "$checkout"
 		find LICENSE README.md ARCHITECTURE.md CHANGELOG.md docs \
-			deploy/{apparmor,compose,systemd,examples,kubernetes,grafana,prometheus/alerts.yml,console/*.png} \
+			deploy/{apparmor,compose,systemd,examples,kubernetes,grafana,haproxy/haproxy.cfg,prometheus/alerts.yml,console/*.png} \
 			pageapi/{example_test.go,python/getpage.py,pagepb/everpage/v1/*.proto} -type f ! -name '.*'
 	) >"$work/docs"
 	while IFS= read -r file; do put "$checkout/$file" "$doc/$file"; done <"$work/docs"

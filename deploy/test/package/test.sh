@@ -19,7 +19,7 @@ for unit in everpage-clones everpage-part@{sql,console,checks}; do
 	expect "$unit after installing" inactive "$(inside systemctl is-active "$unit" || true)"
 done
 expect "the node's user" everpage "$(inside sh -c 'stat -c %U "/proc/$(systemctl show --property MainPID --value everpage)"')"
-expect "systemd-analyze verify" "" "$(inside systemd-analyze verify everpage.service everpage-clones.service everpage-clones@postgres.service everpage-sql.service everpage-prove.service everpage-prove.timer everpage-prove@billing.service everpage-prove@billing.timer everpage-copy.service everpage-copy.timer everpage-part@sql.service 2>&1)"
+expect "systemd-analyze verify" "" "$(inside systemd-analyze verify everpage.service everpage-clones.service everpage-clones@postgres.service everpage-sql.service everpage-prove.service everpage-prove.timer everpage-prove@billing.service everpage-prove@billing.timer everpage-copy.service everpage-copy.timer everpage-part@sql.service everpage-primary.service everpage-primary@billing.service 2>&1)"
 inside systemd-analyze security --no-pager --threshold=20 everpage.service >"$work/security" || fail "$(tail -1 "$work/security")"
 inside man --pager=cat everpage-clone-create >"$work/man"
 grep -q "clone create before-accident" "$work/man" || fail "everpage-clone-create(1) lacks its example"
