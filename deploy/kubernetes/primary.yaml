@@ -17,8 +17,11 @@ metadata:
   labels: {app: db}
 spec:
   replicas: 2
-  # The spare is never ready, so a rolling update would wait for it forever, and so would "kubectl rollout status".
-  strategy: {type: Recreate}
+  # An update replaces both pods at once, and waits for none: the spare is never ready, and the pod of a lost machine
+  # never ends, which Recreate would wait for. "kubectl rollout status" does not return either.
+  strategy:
+    type: RollingUpdate
+    rollingUpdate: {maxUnavailable: 100%, maxSurge: 0}
   progressDeadlineSeconds: 2147483647
   selector:
     matchLabels: {app: db}
@@ -49,19 +52,29 @@ spec:
             - --create
             - --password-file=/etc/everpage/postgres.secret
             - --advertise=$(POD_IP):5432 # in brackets for IPv6
+            - --alias=db,db.$(NAMESPACE),db.$(NAMESPACE).svc # the Service's names, for the server's certificate
+            - --http=:8008
             - --server=everpage-0.everpage:5430,everpage-1.everpage:5430,everpage-2.everpage:5430
             - --token-file=/etc/everpage/primary.secret
           env:
             - name: POD_IP
               valueFrom:
                 fieldRef: {fieldPath: status.podIP}
+            - name: NAMESPACE
+              valueFrom:
+                fieldRef: {fieldPath: metadata.namespace}
           ports:
             - {name: sql, containerPort: 5432}
-          readinessProbe: # the link is absent while the database is being created
-            exec:
-              command: [sh, -c, "test -L /var/lib/everpage-primary/data && pg_isready --host=127.0.0.1 --username=postgres --timeout=1"]
+            - {name: http, containerPort: 8008} # also has /metrics
+          readinessProbe: # a Service leads to all ready pods, and /readiness would pass for the spare too
+            httpGet: {path: /primary, port: http}
             periodSeconds: 1
             timeoutSeconds: 3
+          livenessProbe: # it passes while the command waits for the nodes, which a restart would not bring back
+            httpGet: {path: /liveness, port: http}
+            periodSeconds: 10
+            timeoutSeconds: 10
+            failureThreshold: 6
           resources:
             requests: {cpu: 250m, memory: 1Gi}
           securityContext: # a mount requires /dev/fuse and SYS_ADMIN, which the baseline Pod Security Standard forbids

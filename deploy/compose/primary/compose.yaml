@@ -59,6 +59,7 @@ services:
       - --create
       - --password-file=/run/secrets/postgres
       - --advertise=db:5432
+      - --http=:8008
       - --server=everpage:5430
       - --token-file=/etc/everpage/primary.token
     # A mount requires these. With them, treat root in this container as root on the host.
@@ -68,7 +69,11 @@ services:
     secrets: [postgres]
     ports: ["127.0.0.1:5432:5432"]
     healthcheck:
-      test: [CMD-SHELL, "test -L /var/lib/everpage-primary/data && pg_isready --host=127.0.0.1 --username=postgres"]
+      test: # the image has no curl
+        - CMD
+        - bash
+        - -c
+        - exec 3<>/dev/tcp/127.0.0.1/8008 && printf 'GET /primary HTTP/1.0\r\n\r\n' >&3 && grep -q '^HTTP/1.0 200' <&3
       interval: 2s
       start_period: 5m
     volumes:

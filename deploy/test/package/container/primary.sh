@@ -73,4 +73,10 @@ primary_on_kubernetes() {
 	eventually has_one_endpoint_but "$lost"
 	expect "the rows" "$want" "$(behind_service "$digest")"
 	behind_service "delete from orders"
+
+	step "restart its pods while that machine is lost"
+	old=$(endpoints .targetRef.name)
+	kube rollout restart deployment db >/dev/null
+	kube wait --for=delete "pod/$old" --timeout "${patience}s" >/dev/null
+	eventually behind_service "insert into orders values (1, 'new')"
 }
