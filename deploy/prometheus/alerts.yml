@@ -235,6 +235,28 @@ groups:
         annotations:
           summary: 'Source {{ or $labels.source "default" }}: no copy of everpage primary runs the database'
           description: '`everpage doctor` says why no spare has taken over.'
+      - alert: EverpageUnplannedFailover
+        # A later move ends the series, so its past is read.
+        expr: time() - max by (job, source) (max_over_time(everpage_primary_unplanned_failover_time_seconds[1h])) < 3600
+        labels: {severity: ticket}
+        annotations:
+          summary: 'Source {{ or $labels.source "default" }}: the primary has failed, and was replaced'
+          description: Unlogged tables are empty. `everpage status` names the former machine, whose log has the cause.
+      - alert: EverpagePrimaryStuck
+        # This series comes from the --http of everpage primary.
+        expr: everpage_machine_silent_seconds > 30
+        for: 1m
+        labels: {severity: page}
+        annotations:
+          summary: "{{ $labels.instance }}: the primary's {{ $labels.part }} does not answer, and it is not being replaced"
+          description: '`everpage doctor` says whether failover is suspended or refused.'
+      - alert: EverpageFailoverSuspended
+        expr: min by (job, source) (everpage_primary_failover_suspended) == 1
+        for: 4h
+        labels: {severity: ticket}
+        annotations:
+          summary: 'Source {{ or $labels.source "default" }}: failover is still suspended'
+          description: No spare takes over until you run `everpage history fail-over --cancel`.
       - alert: EverpageFailoverRefused
         expr: min by (job, source) (everpage_primary_failover_refused) == 1
         for: 5m

@@ -9,13 +9,18 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"syscall"
 	"testing"
 )
 
-// dashboard has a real Prometheus ask a node for its metrics. The query of every panel must then answer something.
-func dashboard(t *testing.T, node string) {
+// managedMetric matches the series that exist only with "everpage primary".
+var managedMetric = regexp.MustCompile(`everpage_(machine_|primary_(lock_held|spares|failover_|unplanned_))\w*`)
+
+// dashboard has a real Prometheus scrape some addresses. Each query that is selected must then answer something. It
+// returns their number.
+func dashboard(t *testing.T, isSelected func(query string) bool, addresses ...string) (asked int) {
 	t.Helper()
 	log := &strings.Builder{}
 	fetch := exec.CommandContext(t.Context(), "../prometheus/fetch.sh")
@@ -25,7 +30,8 @@ func dashboard(t *testing.T, node string) {
 		t.Fatalf("fetch Prometheus: %v: %s", err, log)
 	}
 	dir, address := t.TempDir(), fmt.Sprintf("127.0.0.1:%d", freePort(t))
-	config := fmt.Sprintf("global: {scrape_interval: 1s}\nscrape_configs: [{job_name: everpage, static_configs: [{targets: [%q]}]}]\n", node)
+	targets := "'" + strings.Join(addresses, "', '") + "'"
+	config := fmt.Sprintf("global: {scrape_interval: 1s}\nscrape_configs: [{job_name: everpage, static_configs: [{targets: [%s]}]}]\n", targets)
 	if err := os.WriteFile(filepath.Join(dir, "prometheus.yml"), []byte(config), 0o600); err != nil {
 		t.Fatal(err)
 	}
@@ -56,9 +62,11 @@ func dashboard(t *testing.T, node string) {
 	if err := json.Unmarshal(b, &board); err != nil {
 		t.Fatal(err)
 	}
-	asked := 0
 	for _, p := range board.Panels {
 		for _, target := range p.Targets {
+			if !isSelected(target.Expr) {
+				continue
+			}
 			asked++
 			query := strings.NewReplacer("$job", "everpage", "$__rate_interval", "1m").Replace(target.Expr)
 			eventually(t, p.Title+" shows something", func() (bool, string) {
@@ -76,7 +84,5 @@ func dashboard(t *testing.T, node string) {
 			})
 		}
 	}
-	if asked < 20 {
-		t.Errorf("the dashboard has only %d queries", asked)
-	}
+	return asked
 }

@@ -46,9 +46,8 @@ func TestMetrics_Slow(t *testing.T) {
 	wanted = slices.DeleteFunc(wanted, func(name string) bool { return strings.HasPrefix(name, "everpage_source_") })
 	// Only mounts have these; see TestMountLeaseOfALostPrimary_Slow.
 	wanted = slices.DeleteFunc(wanted, func(name string) bool { return strings.HasPrefix(name, "everpage_mount_") })
-	// Only "everpage primary" has these; see the simulation's script managed-primary-fails-over.
-	managed := []string{"everpage_primary_lock_held", "everpage_primary_spares", "everpage_primary_failover_refused"}
-	wanted = slices.DeleteFunc(wanted, func(name string) bool { return slices.Contains(managed, name) })
+	// Only "everpage primary" has these; see TestFailoverIsMonitored_Slow.
+	wanted = slices.DeleteFunc(wanted, managedMetric.MatchString)
 	eventually(t, "every metric of the alert rules and the dashboard is there", func() (bool, string) {
 		text := ask(t, http, "/metrics", 200, "everpage_following 1")
 		for _, name := range wanted {
@@ -64,7 +63,10 @@ func TestMetrics_Slow(t *testing.T) {
 			t.Errorf("%s is not in\n%s", line, text)
 		}
 	}
-	dashboard(t, http)
+	asked := dashboard(t, func(query string) bool { return !managedMetric.MatchString(query) }, http)
+	if asked < 20 {
+		t.Errorf("the dashboard has only %d queries", asked)
+	}
 }
 
 // ask gets a page, which must have a text.

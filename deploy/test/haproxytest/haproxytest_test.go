@@ -79,12 +79,14 @@ func (m *fakeMachine) demote(t *testing.T) {
 
 func await(t *testing.T, what string, done func() bool) {
 	t.Helper()
-	deadline := time.Now().Add(patience)
+	deadline := time.After(patience)
+	tick := time.Tick(10 * time.Millisecond)
 	for !done() {
-		if time.Now().After(deadline) {
+		select {
+		case <-deadline:
 			t.Fatalf("timed out until %s", what)
+		case <-tick:
 		}
-		time.Sleep(10 * time.Millisecond)
 	}
 }
 
@@ -141,7 +143,9 @@ func TestSessionsEndOnlyWithASuccessor(t *testing.T) {
 	}
 	t.Cleanup(func() {
 		p.Stop()
-		t.Log(p.Log())
+		if t.Failed() {
+			t.Log(p.Log())
+		}
 	})
 	old := dial(t, p)
 	old.want(t, "first")

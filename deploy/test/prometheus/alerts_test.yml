@@ -456,6 +456,46 @@ tests:
           - {labels: '{alertname="EverpagePrimaryDown", source="a"}', value: 1}
           - {labels: '{alertname="EverpageFailoverRefused", source="a"}', value: 1}
           - {labels: '{alertname="EverpageSpareLost", source="b"}', value: 1}
+  - name: one primary fails and is moved back soon, one is only moved, and one has failed long ago
+    interval: 1m
+    input_series:
+      - {series: 'everpage_primary_failover_time_seconds{job="everpage", instance="node1", source="a"}', values: '_x5 290x2 470x80'}
+      - {series: 'everpage_primary_unplanned_failover_time_seconds{job="everpage", instance="node1", source="a"}', values: '_x5 290x2 stale'}
+      - {series: 'everpage_primary_unplanned_failover_time_seconds{job="everpage", instance="node2", source="a"}', values: '_x5 290x2 stale'}
+      - {series: 'everpage_primary_failover_time_seconds{job="everpage", instance="node1", source="b"}', values: '_x5 290x80'}
+      - {series: 'everpage_primary_unplanned_failover_time_seconds{job="everpage", instance="node1", source="c"}', values: '-86400x80'}
+    promql_expr_test:
+      - expr: count by (alertname, source) (ALERTS{alertstate="firing"})
+        eval_time: 4m
+        exp_samples: []
+      - expr: count by (alertname, source) (ALERTS{alertstate="firing"})
+        eval_time: 5m
+        exp_samples:
+          - {labels: '{alertname="EverpageUnplannedFailover", source="a"}', value: 1}
+      - expr: count by (alertname, source) (ALERTS{alertstate="firing"})
+        eval_time: 60m
+        exp_samples:
+          - {labels: '{alertname="EverpageUnplannedFailover", source="a"}', value: 1}
+      - expr: count by (alertname, source) (ALERTS{alertstate="firing"})
+        eval_time: 66m
+        exp_samples: []
+  - name: one server hangs, one is slow, and one suspension is forgotten
+    interval: 1m
+    input_series:
+      - {series: 'everpage_machine_silent_seconds{job="databases", instance="db1", part="server"}', values: '0+60x300'}
+      - {series: 'everpage_machine_silent_seconds{job="databases", instance="db1", part="disk"}', values: '2x300'}
+      - {series: 'everpage_machine_silent_seconds{job="databases", instance="db2", part="server"}', values: '20x300'}
+      - {series: 'everpage_primary_failover_suspended{job="everpage", instance="node1", source="a"}', values: '1x300'}
+      - {series: 'everpage_primary_failover_suspended{job="everpage", instance="node1", source="b"}', values: '0x180 1x120'}
+    promql_expr_test:
+      - expr: count by (alertname, instance, part) (ALERTS{alertstate="firing"})
+        eval_time: 3m
+        exp_samples:
+          - {labels: '{alertname="EverpagePrimaryStuck", instance="db1", part="server"}', value: 1}
+      - expr: count by (alertname, source) (ALERTS{alertstate="firing", job="everpage"})
+        eval_time: 250m
+        exp_samples:
+          - {labels: '{alertname="EverpageFailoverSuspended", source="a"}', value: 1}
   - name: one mount fails, one is silent, and one is healthy
     interval: 1m
     input_series:

@@ -85,6 +85,9 @@ var help = map[string]string{
 	"everpage_primary_spares":                "Spares of everpage primary that could take over. Absent unless that command is in use.",
 	"everpage_primary_failover_refused":      "1 while an unattended take-over would be refused. Absent unless everpage primary is in use.",
 	"everpage_primary_failover_time_seconds": "Time of the last failover of everpage primary, since 1970. Absent if there was none.",
+	"everpage_primary_failover_suspended":    "1 while an operator has suspended failover. Absent unless everpage primary is in use.",
+
+	"everpage_primary_unplanned_failover_time_seconds": "Time of the last failover of everpage primary, since 1970. Absent if that followed a clean shutdown.",
 
 	"everpage_mount_remote_bytes":     "Pages of a mounted data directory that only the nodes have.",
 	"everpage_mount_size_bytes":       "All pages of a mounted data directory at its creation.",

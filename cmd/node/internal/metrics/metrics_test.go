@@ -19,6 +19,9 @@ func TestRulesAndDashboardKnowTheMetrics(t *testing.T) {
 			t.Errorf("%s has only %d metrics", path, len(names))
 		}
 		for _, name := range names {
+			if strings.HasPrefix(name, "everpage_machine_") { // "everpage primary" has these; see TestFailoverIsMonitored_Slow
+				continue
+			}
 			if help[name] == "" && name != readSeconds+"_bucket" && name != readSeconds+"_count" {
 				t.Errorf("%s asks for %s, which there is not", path, name)
 			}

@@ -20,7 +20,13 @@ func (s *scrape) copies(services *rpc.Services) {
 	s.flag("everpage_primary_lock_held", st.View.Holder != nil)
 	s.gauge("everpage_primary_spares", float64(ready))
 	s.flag("everpage_primary_failover_refused", st.View.Refusal != "")
-	if st.Last != nil {
-		s.gauge("everpage_primary_failover_time_seconds", float64(st.Last.BeganUs)/1e6)
+	s.flag("everpage_primary_failover_suspended", st.Suspended)
+	if st.Last == nil {
+		return
+	}
+	began := float64(st.Last.BeganUs) / 1e6
+	s.gauge("everpage_primary_failover_time_seconds", began)
+	if !st.Last.Planned {
+		s.gauge("everpage_primary_unplanned_failover_time_seconds", began)
 	}
 }
