@@ -61,6 +61,7 @@ type Config struct {
 	HostNames []string // by which clients may know the database
 	Account   clone.Account
 	Bin       string   // of PostgreSQL; empty: wherever it is installed
+	Locale    string   // of a new database; empty: that of the environment
 	Options   []string // of postgres; see CheckOptions
 
 	PasswordFile string // of the superuser of a new database; empty: one is generated

@@ -128,8 +128,8 @@ func (m *Machine) Seed(ctx context.Context, nodePassword string) (_ primary.Seed
 	initdb := []string{
 		"-D", s.dir(), "-U", "postgres", "--auth=reject", "--encoding=UTF8", "--data-checksums", "--no-sync", fmt.Sprint("--wal-segsize=", layout.segment>>20),
 	}
-	if cmp.Or(os.Getenv("LC_ALL"), os.Getenv("LC_CTYPE"), os.Getenv("LANG")) == "" { // with C, upper() and ILIKE would know only ASCII
-		initdb = append(initdb, "--locale=C.UTF-8")
+	if m.Locale != "" {
+		initdb = append(initdb, "--locale="+m.Locale)
 	}
 	if err := run(m.command(s.bin, "initdb", initdb...), ""); err != nil {
 		return nil, err

@@ -155,7 +155,7 @@ var may = map[string][]string{
 	"cmd/endpoint/masking":          {"redo", "wal", "wal/pg"},
 	"cmd/endpoint/rights":           {"pageapi/datadir", "pageapi/pgcatalog", "wal/pg"},
 	"cmd/everpage/internal/bench":   engine("chunk/offline", "pageapi"),
-	"cmd/doctor/examine":            {"cmd/clone", "cmd/node", "pageapi", "pageapi/pagepb", "wal/pg"},
+	"cmd/doctor/examine":            {"cluster/pki", "cmd/clone", "cmd/node", "pageapi", "pageapi/pagepb", "wal/pg"},
 	"cmd/target/relation":           {"pageapi", "pageapi/datadir", "pageapi/pgcatalog", "wal/pg"},
 	"cmd/everpage/internal/routine": {"pageapi", "pageapi/pagepb", "wal/pg"},
 	"cmd/sortorder":                 {"pageapi/datadir", "pageapi/pgcatalog", "wal/pg"},
@@ -200,7 +200,7 @@ var may = map[string][]string{
 	"cmd/node/internal/damage":      engine("cmd/node/internal/follow", "cmd/node/internal/peer", "pageapi", "pageapi/datadir"),
 	"cmd/node/internal/lead":        engine("cluster/raft", "cmd/node/internal/follow", "cmd/node/internal/inventory", "cmd/node/internal/peer", "cmd/node/internal/retention"),
 	"cmd/node/internal/ackmark":     {"wal/disk", "wal/pg"},
-	"cmd/node/internal/failover":    engine("cmd/node/internal/follow", "cmd/node/internal/objectstore", "cmd/node/internal/peer", "pageapi", "pageapi/walproto"),
+	"cmd/node/internal/failover":    engine("cmd/node/internal/follow", "cmd/node/internal/objectstore", "cmd/node/internal/peer", "pageapi", "pageapi/pagepb", "pageapi/walproto"),
 	"cmd/node/internal/columns":     engine("pageapi/pgcatalog"),
 	"cmd/node/internal/branchrpc":   engine("cmd/node/internal/named", "pageapi", "pageapi/datadir", "pageapi/pagepb"),
 	"cmd/node/internal/rpc": engine("cmd/node/internal/keptstore", "cmd/node/internal/failover", "pageapi/walproto", "cmd/node/internal/branchrpc", "cmd/node/internal/damage", "cmd/node/internal/diskcache", "cmd/node/internal/follow", "cmd/node/internal/named", "cmd/node/internal/inventory", "cmd/node/internal/keys", "cmd/node/internal/objectstore", "cmd/node/internal/peer", "cmd/node/internal/retention",
@@ -223,12 +223,12 @@ var outside = map[string][]string{
 	"google.golang.org/grpc":              {"pageapi", "cmd/everpage", "cmd/doctor/examine", "cmd/internal/sources", "cmd/takeover", "cmd/node/internal/peer", "cmd/node/internal/rpc", "cmd/node/internal/branchrpc", "deploy"},
 	"github.com/cockroachdb/pebble":       {"chunk", "wal", "cmd/node/internal/follow", "deploy"}, // but for chunk: the file system interface
 	"github.com/hanwen/go-fuse":           {"pageapi/fusefs", "deploy"},
-	"github.com/jackc":                    {"wal/stream", "cmd/clone", "cmd/endpoint", "cmd/everpage", "cmd/internal", "cmd/prove", "cmd/replay", "cmd/rows", "cmd/sortorder", "deploy"},
+	"github.com/jackc":                    {"wal/stream", "cmd/clone", "cmd/endpoint", "cmd/everpage", "cmd/internal", "cmd/primary/machine", "cmd/prove", "cmd/replay", "cmd/rows", "cmd/sortorder", "deploy"},
 	"github.com/spf13":                    {"cmd/everpage", "cmd/internal/values", "deploy"},
 	"github.com/coreos/go-systemd":        {"cmd/everpage"},
 	"github.com/hashicorp":                {"cluster", "deploy/test/sim"},
 	"github.com/aws":                      {"backup", "deploy/test"},
-	"github.com/prometheus/client_golang": {"cmd/node"},
+	"github.com/prometheus/client_golang": {"cmd/node", "cmd/primary"},
 	"github.com/prometheus/client_model":  {"cmd/node"},
 }
 
