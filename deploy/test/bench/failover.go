@@ -4,271 +4,283 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math/rand/v2"
+	"net/url"
 	"os"
 	"path/filepath"
-	"slices"
-	"syscall"
+	"sync"
 	"time"
 
-	"github.com/jackc/pgx/v5"
-
+	"everpage/deploy/test/haproxytest"
+	"everpage/deploy/test/internal/ledger"
 	"everpage/deploy/test/pgtest"
 	"everpage/deploy/test/primarytest"
+	"everpage/pageapi"
 	"everpage/wal/retry"
 )
 
-// This file measures how long commits stop when a primary fails, under "everpage primary" and under Patroni.
+// This file compares how long commits through HAProxy stop when a primary fails, under Everpage and under Patroni.
 
-const failoverRows = "create table rows as select i as id, repeat('x', 100) as pad from generate_series(1, 1000000) i"
+const (
+	failoverRows = "create table rows as select i as id, repeat('x', 100) as pad from generate_series(1, 1000000) i"
+
+	// headStart is how long a failure has the machine to itself. Those that last longer consist mostly of waiting.
+	headStart = 6 * time.Second
+)
+
+const failoverMethod = "In all these rows, two machines stand behind `deploy/haproxy/haproxy.cfg`, and the database has a million rows. " +
+	"Everpage has three nodes. Patroni %s has three members of etcd and `synchronous_mode`, so it commits without a standby after a failover. " +
+	"A client tries to commit on a new connection every %d ms, with SCRAM and without TLS. After each failure, all acknowledged commits must exist. " +
+	"By default, Everpage's lock lasts 10 s, and Patroni's 30 s. The shortest settings are `--failover-after %s`, and Patroni's documented " +
+	"minimums `ttl: 20`, `loop_wait: 1` and `retry_timeout: 3`, with `wal_retrieve_retry_interval = 100ms`. " +
+	"The four pairs run at the same time, and fail in turn: each when the one before commits again, or after %.0f s"
 
 // pair is two machines, either of which may run the primary.
 type pair interface {
-	url() string
+	machines() []haproxytest.Machine
 	// awaitReady starts what does not run, waits until the other machine could take over, and returns the primary's.
 	awaitReady(ctx context.Context) (*primarytest.Process, error)
 }
 
-// outage is a kind of failure. inject gets the primary's machine, and the process of a client's connection.
-type outage struct {
-	what   string
-	aim    float64 // seconds
-	inject func(machine *primarytest.Process, backend int) error
-	end    func(machine *primarytest.Process) // waits until what was injected is over
+// contender is a pair behind an HAProxy of its own.
+type contender struct {
+	name    string
+	pair    pair
+	client  committer
+	primary *primarytest.Process
+	times   map[string]outageTimes // by outage
 }
 
-var outages = []outage{
-	{
-		what: "after SIGTERM, with a spare", aim: 3,
-		inject: func(machine *primarytest.Process, _ int) error {
-			machine.Signal(syscall.SIGTERM)
-			return nil
-		},
-		end: func(machine *primarytest.Process) { machine.ExitCode() },
-	},
-	{
-		what: "after a crashed backend", aim: 3,
-		inject: func(_ *primarytest.Process, backend int) error { return syscall.Kill(backend, syscall.SIGKILL) },
-		end:    func(*primarytest.Process) {},
-	},
-	{
-		what: "after a silent machine", aim: 13,
-		inject: func(machine *primarytest.Process, _ int) error {
-			machine.Freeze()
-			return nil
-		},
-		end: (*primarytest.Process).Kill,
-	},
+// outageTimes are the repetitions of one outage.
+type outageTimes struct {
+	seconds series
+	unended int // reached outageLimit
 }
 
-func (b *bench) failover(ctx context.Context) error {
-	var creations series
-	var ours, theirs []series
-	for run := range b.coldRuns() {
-		err := b.withManaged(ctx, 3, "1GB", func(m *managedPair) (err error) {
-			if err := creations.add(m.create(ctx)); err != nil || run > 0 {
-				return err
-			}
-			ours, err = b.measureOutages(ctx, m)
+func (t outageTimes) summary(name string) measured {
+	if t.unended == 0 {
+		return of(name, "s", t.seconds...)
+	}
+	text := fmt.Sprintf("none within %.0f s", outageLimit.Seconds())
+	if len(t.seconds) > 0 {
+		text += fmt.Sprintf(" in %d of %d runs, otherwise %s", t.unended, t.unended+len(t.seconds), of(name, "s", t.seconds...))
+	}
+	return measured{Name: name, Unit: "s", Instead: text}
+}
+
+func (b *bench) failover(ctx context.Context) (err error) {
+	if err := installBaseline(ctx); err != nil {
+		return err
+	}
+	if err := b.creation(ctx); err != nil {
+		return err
+	}
+	dir := filepath.Join(b.work, "failover")
+	ours, ourShortest := &managedPair{}, &managedPair{}
+	theirs := &patroniPair{dir: filepath.Join(dir, "patroni"), settings: patroniDefaults}
+	theirShortest := &patroniPair{dir: filepath.Join(dir, "patroni-shortest"), settings: patroniShortest}
+	defer func() {
+		theirs.kill()
+		theirShortest.kill()
+		err = errors.Join(err, ours.close(), ourShortest.close(), os.RemoveAll(dir))
+	}()
+	if err := b.createManaged(ctx, ours, filepath.Join(dir, "everpage")); err != nil {
+		return err
+	}
+	err = b.createManaged(ctx, ourShortest, filepath.Join(dir, "everpage-shortest"), "--failover-after", pageapi.MinLockPeriod.String())
+	if err != nil {
+		return err
+	}
+	for _, p := range []*patroniPair{theirs, theirShortest} {
+		if err := p.prepare(ctx); err != nil {
+			return fmt.Errorf("patroni: %w", err)
+		}
+	}
+	all := []*contender{
+		{name: "Everpage", pair: ours},
+		{name: "Everpage, shortest", pair: ourShortest},
+		{name: "Patroni", pair: theirs},
+		{name: "Patroni, shortest", pair: theirShortest},
+	}
+	for i, c := range all {
+		c.times = map[string]outageTimes{}
+		stop, err := c.startProxy(ctx, filepath.Join(dir, fmt.Sprint("haproxy", i)))
+		if err != nil {
 			return err
-		})
+		}
+		defer stop()
+	}
+	if err := b.measureOutages(ctx, all); err != nil {
+		return err
+	}
+	return b.reportOutages(ctx, all[:2], all[2:])
+}
+
+// creation measures how soon a new database commits.
+func (b *bench) creation(ctx context.Context) error {
+	var seconds series
+	for range b.coldRuns() {
+		err := b.withManaged(ctx, 3, "1GB", func(m *managedPair) error { return seconds.add(m.create(ctx)) })
 		if err != nil {
 			return err
 		}
 	}
-	err := b.withPatroni(ctx, func(p *patroniPair) (err error) {
-		theirs, err = b.measureOutages(ctx, p)
-		return err
-	})
-	if err != nil {
-		return fmt.Errorf("patroni: %w", err)
-	}
-	created := of("Everpage", "s", creations...)
+	created := of("Everpage", "s", seconds...)
 	b.report.add("first commit after `--create`", "≤ 10 s", created.Median <= 10,
 		"from the start of `everpage primary --disk 1GB`, with three running nodes and an object store in a directory", created)
-	note := "a client lists both hosts with `connect_timeout=2`, and gives up on a statement after a second. The database has a million rows. " +
-		"Patroni has etcd, a synchronous standby and its default timeouts: its lock lasts 30 s, and ours 10 s. A silent machine has all its processes stopped"
-	for i, o := range outages {
-		our := of("Everpage", "s", ours[i]...)
-		b.report.compare("next commit "+o.what, fmt.Sprintf("≤ %.0f s", o.aim), our.Median <= o.aim, note, our, of("Patroni", "s", theirs[i]...))
-		note = ""
-	}
 	return nil
 }
 
-func (b *bench) measureOutages(ctx context.Context, p pair) ([]series, error) {
-	if _, err := p.awaitReady(ctx); err != nil {
-		return nil, err
+func (b *bench) createManaged(ctx context.Context, m *managedPair, dir string, args ...string) error {
+	if err := m.prepare(ctx, b, dir, 3, append(args, "--disk", "1GB")...); err != nil {
+		return err
 	}
-	if _, err := pgtest.Query(ctx, p.url(), failoverRows); err != nil {
-		return nil, err
+	_, err := m.create(ctx)
+	return err
+}
+
+func (b *bench) measureOutages(ctx context.Context, all []*contender) error {
+	if err := awaitAll(ctx, all); err != nil {
+		return err
 	}
-	seconds := make([]series, len(outages))
+	for _, c := range all {
+		if err := c.fill(ctx); err != nil {
+			return fmt.Errorf("%s: %w", c.name, err)
+		}
+	}
+	random := rand.New(rand.NewPCG(uint64(b.seed), 0))
 	for range b.coldRuns() {
-		for i, o := range outages {
-			if err := seconds[i].add(measureOutage(ctx, p, o)); err != nil {
-				return nil, fmt.Errorf("%s: %w", o.what, err)
+		for _, o := range outages {
+			if err := awaitAll(ctx, all); err != nil {
+				return err
 			}
-			progress("failover: %s: %.2f s", o.what, seconds[i][len(seconds[i])-1])
+			settle()
+			// Without this pause, the failure would always come at the same point of Patroni's cycle.
+			pause := time.Duration(random.Int64N(int64(patroniLoopWait)))
+			if err := retry.Sleep(ctx, pause); err != nil {
+				return err
+			}
+			if err := injectInTurn(ctx, all, o); err != nil {
+				return err
+			}
 		}
-	}
-	return seconds, nil
-}
-
-const insertRow = "insert into rows values (0)"
-
-func measureOutage(ctx context.Context, p pair, o outage) (float64, error) {
-	machine, err := p.awaitReady(ctx)
-	if err != nil {
-		return 0, err
-	}
-	conn, err := pgx.Connect(ctx, p.url())
-	if err != nil {
-		return 0, err
-	}
-	defer conn.Close(ctx)
-	began := time.Now()
-	if err := o.inject(machine, int(conn.PgConn().PID())); err != nil {
-		return 0, err
-	}
-	for ctx.Err() == nil && execBriefly(ctx, conn, insertRow) == nil { // until the failure has reached the server
-	}
-	if err := commitSoon(ctx, p.url(), insertRow); err != nil {
-		return 0, err
-	}
-	seconds := time.Since(began).Seconds()
-	o.end(machine)
-	return seconds, nil
-}
-
-func execBriefly(ctx context.Context, conn *pgx.Conn, sql string) error {
-	ctx, cancel := context.WithTimeout(ctx, time.Second)
-	defer cancel()
-	_, err := conn.Exec(ctx, sql)
-	return err
-}
-
-// commitSoon connects again and again until a statement succeeds.
-func commitSoon(ctx context.Context, url, sql string) error {
-	return repeatUntil(ctx, func(ctx context.Context) error {
-		_, err := pgtest.Query(ctx, url, sql)
-		return err
-	})
-}
-
-// repeatUntil tries something for up to three minutes.
-func repeatUntil(ctx context.Context, try func(context.Context) error) error {
-	ctx, cancel := context.WithTimeout(ctx, 3*time.Minute)
-	defer cancel()
-	for {
-		err := try(ctx)
-		if err == nil || retry.Sleep(ctx, 20*time.Millisecond) != nil {
-			return err
-		}
-	}
-}
-
-// managedPair is two copies of "everpage primary", and their nodes.
-type managedPair struct {
-	cluster *servedCluster
-	copies  []*primarytest.Copy
-}
-
-// withManaged starts the nodes, and no copy.
-func (b *bench) withManaged(ctx context.Context, nodes int, disk string, run func(*managedPair) error) (err error) {
-	dir := filepath.Join(b.work, "managed")
-	m := &managedPair{}
-	defer func() { err = errors.Join(err, m.close(), os.RemoveAll(dir)) }()
-	m.cluster, err = b.serveCluster(ctx, filepath.Join(dir, "nodes"), nodes)
-	if err != nil {
-		return err
-	}
-	if err := m.addCopies(ctx, b.everpage, dir, "--server", m.cluster.addresses(), "--disk", disk); err != nil {
-		return err
-	}
-	return run(m)
-}
-
-func (m *managedPair) addCopies(ctx context.Context, binary, dir string, args ...string) error {
-	bin, err := pgtest.Fetch(ctx, int(pgtest.DefaultMajor))
-	if err != nil {
-		return err
-	}
-	for i := range 2 {
-		address, err := freeAddress("127.0.0.1")
-		if err != nil {
-			return err
-		}
-		c, err := primarytest.New(primarytest.Config{
-			Binary: binary, Dir: filepath.Join(dir, fmt.Sprint("copy", i)), Address: address, Args: append(slices.Clone(args), "--pg-bin", bin),
-		})
-		if err != nil {
-			return err
-		}
-		m.copies = append(m.copies, c)
 	}
 	return nil
 }
 
-// freeAddress returns an address on a host, with a port that is free on this machine.
-func freeAddress(host string) (string, error) {
-	port, err := pgtest.HoldPort("127.0.0.1")
-	if err != nil {
-		return "", err
-	}
-	defer port.Release()
-	return fmt.Sprint(host, ":", port.Number), nil
-}
-
-func (m *managedPair) close() (err error) {
-	for _, c := range m.copies {
-		err = errors.Join(err, c.KillMachine())
-	}
-	if m.cluster != nil {
-		m.cluster.kill()
-	}
-	return err
-}
-
-func (m *managedPair) url() string { return primarytest.URL(m.copies...) }
-
-// create returns the seconds until the first commit.
-func (m *managedPair) create(ctx context.Context) (float64, error) {
-	began := time.Now()
-	if err := m.copies[0].Start(m.copies[0].CreateArgs()...); err != nil {
-		return 0, err
-	}
-	err := commitSoon(ctx, m.url(), "create table first ()")
-	return time.Since(began).Seconds(), err
-}
-
-func (m *managedPair) awaitReady(ctx context.Context) (holder *primarytest.Process, _ error) {
-	for _, c := range m.copies {
-		if !c.Running() {
-			if err := errors.Join(c.KillMachine(), c.Start()); err != nil {
-				return nil, err
+// awaitAll waits until all pairs could fail over. Nothing is measured meanwhile, since a restart is much work.
+func awaitAll(ctx context.Context, all []*contender) error {
+	errs := make([]error, len(all))
+	var running sync.WaitGroup
+	for i, c := range all {
+		running.Go(func() {
+			if err := c.awaitReady(ctx); err != nil {
+				errs[i] = fmt.Errorf("%s: %w", c.name, err)
 			}
+		})
+	}
+	running.Wait()
+	return errors.Join(errs...)
+}
+
+// injectInTurn begins each failure when the one before has ended, or has had its head start.
+func injectInTurn(ctx context.Context, all []*contender, o outage) error {
+	errs := make([]error, len(all))
+	var running sync.WaitGroup
+	for i, c := range all {
+		done := make(chan struct{})
+		running.Go(func() {
+			defer close(done)
+			if err := c.measure(ctx, o); err != nil {
+				errs[i] = fmt.Errorf("%s, after %s: %w", c.name, o.what, err)
+			}
+		})
+		select {
+		case <-done:
+		case <-time.After(headStart):
 		}
 	}
-	err := repeatUntil(ctx, func(ctx context.Context) error {
-		if err := retry.Sleep(ctx, time.Second); err != nil {
+	running.Wait()
+	return errors.Join(errs...)
+}
+
+func (c *contender) startProxy(ctx context.Context, dir string) (stop func(), _ error) {
+	if err := os.Mkdir(dir, 0o755); err != nil {
+		return nil, err
+	}
+	proxy, err := haproxytest.Start(ctx, dir, c.pair.machines()...)
+	if err != nil {
+		return nil, err
+	}
+	c.client.url = loginURL(proxy.Address)
+	return proxy.Stop, nil
+}
+
+// loginURL is the same for Everpage and for Patroni.
+func loginURL(address string) string {
+	u := url.URL{Scheme: "postgresql", User: url.UserPassword("postgres", primarytest.Password), Host: address, Path: "/postgres"}
+	u.RawQuery = "connect_timeout=2&sslmode=disable"
+	return u.String()
+}
+
+func (c *contender) awaitReady(ctx context.Context) (err error) {
+	c.primary, err = c.pair.awaitReady(ctx)
+	if err != nil {
+		return err
+	}
+	return commitSoon(ctx, c.client.url, "select 1") // until HAProxy has found it
+}
+
+// fill creates the tables. Its checkpoint keeps their WAL out of a crash recovery.
+func (c *contender) fill(ctx context.Context) error {
+	for _, sql := range []string{failoverRows, ledger.CreateTable, "vacuum analyze", "checkpoint"} {
+		if _, err := pgtest.Query(ctx, c.client.url, sql); err != nil {
 			return err
 		}
-		var status struct {
-			Copies struct {
-				Holder  struct{ Address string }
-				Spares  []struct{ Problem string }
-				Refusal string
-			} `json:"managed_primary"`
+	}
+	return nil
+}
+
+func (c *contender) measure(ctx context.Context, o outage) error {
+	times := c.times[o.what]
+	seconds, err := c.client.measure(ctx, c.primary, o)
+	switch {
+	case errors.Is(err, errStillDown):
+		times.unended++
+		progress("failover: %s, after %s: %v", c.name, o.what, err)
+	case err != nil:
+		return err
+	default:
+		times.seconds = append(times.seconds, seconds)
+		progress("failover: %s, after %s: %.2f s", c.name, o.what, seconds)
+	}
+	c.times[o.what] = times
+	return c.client.verify(ctx)
+}
+
+// reportOutages gets the contenders at their defaults, and at their shortest settings.
+func (b *bench) reportOutages(ctx context.Context, ours, theirs []*contender) error {
+	release, err := patroniRelease(ctx)
+	if err != nil {
+		return err
+	}
+	method := fmt.Sprintf(failoverMethod, release, attemptInterval.Milliseconds(), pageapi.MinLockPeriod, headStart.Seconds())
+	for n, o := range outages {
+		for i, aim := range []float64{o.aim, o.shortestAim} {
+			what := "next commit after " + o.what
+			note := o.note
+			if n == 0 {
+				note += ". " + method
+			}
+			if i == 1 {
+				what += ": shortest settings"
+				note = ""
+			}
+			our := ours[i].times[o.what].summary("Everpage")
+			their := theirs[i].times[o.what].summary("Patroni")
+			met := our.Instead == "" && our.Median <= aim
+			b.report.compare(what, fmt.Sprintf("≤ %g s", aim), met, note, our, their)
 		}
-		if err := m.cluster.nodes[0].call(ctx, &status, "status"); err != nil {
-			return err
-		}
-		i := slices.IndexFunc(m.copies, func(c *primarytest.Copy) bool { return c.Address == status.Copies.Holder.Address })
-		if spares := status.Copies.Spares; i < 0 || len(spares) != 1 || spares[0].Problem != "" || status.Copies.Refusal != "" {
-			return fmt.Errorf("no spare is ready: %+v", status.Copies)
-		}
-		holder = &m.copies[i].Process
-		return nil
-	})
-	return holder, err
+	}
+	return nil
 }

@@ -155,7 +155,7 @@ func (s *flushSide) start(ctx context.Context, binary, dir string) (err error) {
 	if err != nil {
 		return err
 	}
-	s.url = primarytest.URL(s.primary)
+	s.url = plainURL(s.primary)
 	s.wrapper = s.network.wrapper
 	if err := s.primary.Start(s.primary.CreateArgs()...); err != nil {
 		return err

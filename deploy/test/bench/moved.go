@@ -27,6 +27,9 @@ func (r *report) moved(old *report) []string {
 }
 
 func (l *row) compare(old row) string {
+	if l.Ours.Instead != "" || old.Ours.Instead != "" {
+		return fmt.Sprintf("  %s: %s, was %s", l.What, l.Ours, old.Ours)
+	}
 	text := fmt.Sprintf("  %s: %s %s, was %s", l.What, number(l.Ours.Median), l.Ours.Unit, number(old.Ours.Median))
 	if old.Ours.Median != 0 {
 		text += fmt.Sprintf(" (%+.0f %%)", 100*(l.Ours.Median/old.Ours.Median-1))

@@ -5,13 +5,14 @@ import (
 	_ "embed"
 	"errors"
 	"fmt"
+	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
-	"slices"
 	"strings"
 	"time"
 
+	"everpage/deploy/test/haproxytest"
 	"everpage/deploy/test/pgtest"
 	"everpage/deploy/test/primarytest"
 	"everpage/wal/retry"
@@ -20,21 +21,32 @@ import (
 //go:embed patroni.sh
 var installPatroni string
 
-// patroniPair is the baseline of a failover: two members of Patroni with a synchronous standby, and one etcd.
+// patroniPair is the baseline of a failover: two members of Patroni with a synchronous standby, and three of etcd.
 type patroniPair struct {
 	dir       string
-	etcd      primarytest.Process
+	settings  string // the dynamic configuration
+	etcd      [3]primarytest.Process
 	members   [2]primarytest.Process
-	addresses []string // of their servers
+	addresses []haproxytest.Machine // of the members
 }
+
+const (
+	patroniDefaults = "{synchronous_mode: true, postgresql: {use_pg_rewind: true}}"
+	patroniLoopWait = 10 * time.Second // its default
+
+	// patroniShortest has the minimums of Patroni's manual. It also shortens the 5 s for which a standby waits
+	// before it connects again, since the commits of a restarted primary wait for that.
+	patroniShortest = "{synchronous_mode: true, ttl: 20, loop_wait: 1, retry_timeout: 3, " +
+		"postgresql: {use_pg_rewind: true, parameters: {wal_retrieve_retry_interval: 100ms}}}"
+)
 
 const patroniConfig = `scope: bench
 name: member%d
 restapi: {listen: "%[2]s", connect_address: "%[2]s"}
-etcd3: {host: "%[3]s"}
+etcd3: {hosts: "%[3]s"}
 bootstrap:
-  dcs: {synchronous_mode: true, postgresql: {use_pg_rewind: true}}
-  initdb: [data-checksums, {auth: trust}]
+  dcs: %[7]s
+  initdb: [data-checksums, {auth: scram-sha-256}]
 postgresql:
   listen: "%[4]s"
   connect_address: "%[4]s"
@@ -42,29 +54,27 @@ postgresql:
   pgpass: %[5]s/pgpass%[1]d
   bin_dir: %[6]s
   parameters: {unix_socket_directories: ""}
-  authentication: {superuser: {username: postgres}, replication: {username: postgres}}
+  authentication: {superuser: {username: postgres, password: %[8]q}, replication: {username: postgres, password: %[8]q}}
 `
 
-func (b *bench) withPatroni(ctx context.Context, run func(*patroniPair) error) (err error) {
+// installBaseline installs Patroni and etcd, unless they are there.
+func installBaseline(ctx context.Context) error {
 	if out, err := exec.CommandContext(ctx, "bash", "-c", installPatroni).CombinedOutput(); err != nil {
-		return fmt.Errorf("install it: %w: %s", err, out)
+		return fmt.Errorf("install Patroni: %w: %s", err, out)
 	}
-	p := &patroniPair{dir: filepath.Join(b.work, "patroni")}
-	defer func() {
-		for i := range p.members {
-			p.members[i].Kill()
-		}
-		p.etcd.Kill()
-		err = errors.Join(err, os.RemoveAll(p.dir))
-	}()
-	if err := p.configure(ctx); err != nil {
-		return err
-	}
-	return run(p)
+	return nil
 }
 
-// configure starts etcd, and writes the members' files.
-func (p *patroniPair) configure(ctx context.Context) error {
+func patroniRelease(ctx context.Context) (string, error) {
+	out, err := exec.CommandContext(ctx, "patroni", "--version").Output()
+	if err != nil {
+		return "", fmt.Errorf("patroni --version: %w", err)
+	}
+	return strings.TrimSpace(strings.TrimPrefix(string(out), "patroni")), nil
+}
+
+// prepare starts etcd, and writes the members' files.
+func (p *patroniPair) prepare(ctx context.Context) error {
 	bin, err := pgtest.Fetch(ctx, int(pgtest.DefaultMajor))
 	if err != nil {
 		return err
@@ -72,35 +82,55 @@ func (p *patroniPair) configure(ctx context.Context) error {
 	if out, err := exec.CommandContext(ctx, "install", "-d", "-o", "postgres", p.dir).CombinedOutput(); err != nil {
 		return fmt.Errorf("%w: %s", err, out)
 	}
-	var free [6]string
-	for i := range free {
-		free[i], err = freeAddress("127.0.0.1")
-		if err != nil {
-			return err
-		}
+	free, err := freeAddresses(10)
+	if err != nil {
+		return err
 	}
-	client, peer, apis := "http://"+free[0], "http://"+free[1], free[2:4]
-	p.addresses = free[4:]
-	for i := range p.members {
-		config := fmt.Sprintf(patroniConfig, i, apis[i], free[0], p.addresses[i], p.dir, bin)
+	clients, peers := free[0:3], free[3:6]
+	p.addresses = []haproxytest.Machine{{SQL: free[6], HTTP: free[7]}, {SQL: free[8], HTTP: free[9]}}
+	for i, own := range p.addresses {
+		config := fmt.Sprintf(patroniConfig, i, own.HTTP, strings.Join(clients, ","), own.SQL, p.dir, bin, p.settings, primarytest.Password)
 		if err := os.WriteFile(p.file(i, ".yaml"), []byte(config), 0o644); err != nil {
 			return err
 		}
 	}
-	return p.etcd.Run(filepath.Join(p.dir, "etcd.log"), "etcd", "--data-dir", filepath.Join(p.dir, "etcd"), "--listen-client-urls", client,
-		"--advertise-client-urls", client, "--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer, "--initial-cluster", "default="+peer)
+	return p.startEtcd(clients, peers)
+}
+
+func (p *patroniPair) startEtcd(clients, peers []string) error {
+	var cluster []string
+	for i, peer := range peers {
+		cluster = append(cluster, fmt.Sprintf("etcd%d=http://%s", i, peer))
+	}
+	for i := range p.etcd {
+		name := fmt.Sprint("etcd", i)
+		client, peer := "http://"+clients[i], "http://"+peers[i]
+		err := p.etcd[i].Run(filepath.Join(p.dir, name+".log"), "etcd", "--name", name, "--data-dir", filepath.Join(p.dir, name),
+			"--listen-client-urls", client, "--advertise-client-urls", client,
+			"--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer, "--initial-cluster", strings.Join(cluster, ","))
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (p *patroniPair) kill() {
+	for i := range p.members {
+		p.members[i].Kill()
+	}
+	for i := range p.etcd {
+		p.etcd[i].Kill()
+	}
 }
 
 func (p *patroniPair) file(member int, extension string) string {
 	return filepath.Join(p.dir, fmt.Sprint("member", member, extension))
 }
 
-func (p *patroniPair) url() string {
-	return "postgresql://postgres@" + strings.Join(p.addresses, ",") + "/postgres?target_session_attrs=read-write&connect_timeout=2&sslmode=disable"
-}
+func (p *patroniPair) machines() []haproxytest.Machine { return p.addresses }
 
 func (p *patroniPair) awaitReady(ctx context.Context) (leader *primarytest.Process, _ error) {
-	const loopWait = 10 * time.Second // in which Patroni records its synchronous standby
 	for i := range p.members {
 		if p.members[i].Running() {
 			continue
@@ -113,13 +143,43 @@ func (p *patroniPair) awaitReady(ctx context.Context) (leader *primarytest.Proce
 		}
 	}
 	err := repeatUntil(ctx, func(ctx context.Context) error {
-		address, err := pgtest.Query(ctx, p.url(), "select '127.0.0.1:' || inet_server_port() from pg_stat_replication where sync_state = 'sync'")
-		i := slices.Index(p.addresses, address)
-		if err != nil || i < 0 {
-			return errors.Join(fmt.Errorf("there is no synchronous standby:\n%s", p.members[0].Log()), err)
+		if err := retry.Sleep(ctx, time.Second); err != nil {
+			return err
 		}
-		leader = &p.members[i]
-		return retry.Sleep(ctx, loopWait)
+		for i := range p.members {
+			if p.leadsWithStandby(ctx, i) {
+				leader = &p.members[i]
+				return nil
+			}
+		}
+		return errors.New("there is no synchronous standby")
 	})
-	return leader, err
+	if err != nil {
+		return nil, fmt.Errorf("%w:\n%s\n%s", err, p.members[0].Log(), p.members[1].Log())
+	}
+	return leader, nil
+}
+
+// leadsWithStandby reports whether a member is the leader, and both its server and etcd have the other as synchronous.
+func (p *patroniPair) leadsWithStandby(ctx context.Context, member int) bool {
+	leader, standby := p.addresses[member], p.addresses[1-member]
+	if !answersOK(ctx, "http://"+leader.HTTP+"/primary") || !answersOK(ctx, "http://"+standby.HTTP+"/synchronous") {
+		return false
+	}
+	const query = "select count(*) from pg_stat_replication where sync_state = 'sync' and replay_lsn >= pg_current_wal_flush_lsn()"
+	count, err := pgtest.Query(ctx, loginURL(leader.SQL), query)
+	return err == nil && count == "1"
+}
+
+func answersOK(ctx context.Context, url string) bool {
+	request, err := http.NewRequestWithContext(ctx, http.MethodGet, url, nil)
+	if err != nil {
+		return false
+	}
+	response, err := http.DefaultClient.Do(request)
+	if err != nil {
+		return false
+	}
+	defer response.Body.Close()
+	return response.StatusCode == http.StatusOK
 }

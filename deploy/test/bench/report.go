@@ -50,6 +50,8 @@ type measured struct {
 	Median float64 `json:"median"`
 	Min    float64 `json:"min"`
 	Max    float64 `json:"max"`
+
+	Instead string `json:"instead,omitempty"` // is shown in place of the values, if some repetitions have none
 }
 
 func of(name, unit string, values ...float64) measured {
@@ -63,6 +65,9 @@ func of(name, unit string, values ...float64) measured {
 
 // String returns the median, followed by the range if the repetitions differ.
 func (m measured) String() string {
+	if m.Instead != "" {
+		return m.Instead
+	}
 	s := strings.TrimSpace(number(m.Median) + " " + m.Unit)
 	if m.Min != m.Max {
 		s += fmt.Sprintf(" (%s–%s)", number(m.Min), number(m.Max))
