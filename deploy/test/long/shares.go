@@ -261,21 +261,30 @@ var shares = []share{
 		slice: []string{"-moves=30"},
 	},
 	{
-		name: "failovers", suite: "mounts", minutes: 6,
+		name: "failovers", suite: "mounts", minutes: 9,
 		setup: networkTools,
 		tests: []string{"TestFailoversUnderFaults"},
-		slice: []string{"-failover-faults=16"},
+		slice: []string{"-failover-faults=22"},
 	},
 	{
-		name: "failovers-without-images", suite: "mounts", minutes: 6,
+		name: "failovers-without-images", suite: "mounts", minutes: 9,
 		setup: networkTools,
 		tests: []string{"TestFailoversWithoutPageImages"},
-		slice: []string{"-failover-faults=16"},
+		slice: []string{"-failover-faults=22"},
 	},
 	{
 		name: "failover-majors", suite: "mounts", minutes: 2,
 		setup: networkTools,
 		tests: []string{"TestFailoversOnEachMajor/$major"},
+	},
+	{
+		name: "overload", suite: "mounts", minutes: 13,
+		tests: []string{"TestOverloadIsNoSickness", "TestCatalogLockedForLong"},
+	},
+	{
+		name: "drivers", suite: "drivers", minutes: 3,
+		setup: "deploy/test/drivers/tools.sh",
+		tests: []string{"TestDriversOutliveASilentMachine"},
 	},
 	{
 		name: "mount-storm", suite: "mounts", minutes: 3,
@@ -417,6 +426,10 @@ var shares = []share{
 	{
 		name: "debian", suite: "package", minutes: 10,
 		script: "deploy/test/package/test.sh",
+	},
+	{
+		name: "debian-primary", suite: "package", minutes: 5,
+		script: "deploy/test/package/primary.sh",
 	},
 	{
 		name: "arm64", suite: "arm64", minutes: 10,
