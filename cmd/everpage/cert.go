@@ -99,7 +99,7 @@ A client certificate has one of these roles:
   everpage cert list
   everpage cert revoke backup-check`,
 	}
-	c.AddCommand(newCertIssue(g), newCertToken(g), newCertList(g), newCertRevoke(g),
+	c.AddCommand(newCertIssue(g), newCertToken(g), newCertList(g), newCertAuthority(g), newCertRevoke(g),
 		g.rotate("init", "Enable certificates in a cluster that has none", `Create certificates for a cluster that was created with --insecure or by an older release. Then
 restart the other nodes one at a time, with a token and without --insecure:
 
@@ -131,6 +131,7 @@ func newRotateCA(g *globals) *cobra.Command {
 	keep := 30 * 24 * time.Hour
 	c := g.rotate("rotate-ca", "Replace the certificate authority", `Replace the cluster's certificate authority (CA). Certificates of the old CA remain trusted for
 --keep; issue new ones to your clients within that time. Nodes renew their own automatically.
+The tokens of "everpage primary" end with the old CA too: replace them by "everpage cert token".
 
 If the old CA's key was compromised, use --keep 0s. All client certificates then become invalid
 after ten minutes, during which the nodes obtain new ones. A node that is offline for that long
@@ -138,7 +139,12 @@ needs a token: remove the directory "keys" in its --data, and start it with --to
 	run := c.RunE
 	c.RunE = func(cmd *cobra.Command, args []string) error {
 		r.KeepSeconds = uint64(max(0, keep) / time.Second)
-		return run(cmd, args)
+		if err := run(cmd, args); err != nil {
+			return err
+		}
+		const reminder = `replace the clients' certificates and tokens before the old authority ends; "everpage cert list" shows them`
+		_, err := fmt.Fprintln(cmd.ErrOrStderr(), reminder)
+		return err
 	}
 	values.SpanVar(c.Flags(), &keep, "keep", "`duration` for which certificates of the old CA remain trusted")
 	return c
@@ -257,6 +263,25 @@ type certificateView struct {
 	State   string    `json:"state"`
 	Serial  string    `json:"serial"`
 	Sources []string  `json:"sources,omitempty"` // to which it is limited
+}
+
+func newCertAuthority(g *globals) *cobra.Command {
+	return &cobra.Command{
+		Use:   "authority",
+		Short: "Print the certificate of the cluster's CA",
+		Long: `Print the trusted certificate authorities in PEM: one, or two during a rotation. With that file as
+sslrootcert, a client verifies the server of "everpage primary" and the SQL endpoint. It holds no
+secret.`,
+		Example: `  everpage cert authority >everpage-ca.crt`,
+		Args:    cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			text, err := g.authorities(cmd.Context())
+			if err != nil {
+				return err
+			}
+			return g.printf(cmd.OutOrStdout(), map[string]string{"authorities": string(text)}, "%s", text)
+		},
+	}
 }
 
 func newCertList(g *globals) *cobra.Command {
