@@ -202,6 +202,8 @@ func (r *runner) watch(ctx context.Context, purpose pb.WatchPrimaryRequest_Purpo
 			req.Copy.Problem = errNoStart.Error()
 		case time.Since(r.gaveWayAt) < suspectFor:
 			req.Copy.Problem = r.gaveWayFor.Error()
+		case time.Now().Before(r.notBefore): // no order may wait for it
+			req.Copy.Problem = "its last attempts to run the primary have failed; see its log"
 		}
 	}
 	for _, d := range directories {

@@ -11,8 +11,6 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/jackc/pgx/v5/pgproto3"
-
 	"everpage/cmd/clone"
 	"everpage/cmd/primary"
 	"everpage/pageapi/fusefs"
@@ -53,8 +51,8 @@ func (s *server) probeDisk() error {
 	return err
 }
 
-// probeServer sends an SSLRequest. The postmaster must start a process for that, which answers before it reads any catalog or
-// takes a connection slot. Any answer will do, and so will a refusal: only silence is a failure.
+// probeServer connects, and ends its side without a word. The postmaster must start a process for that, which closes the
+// connection before it reads any catalog or logs anything. A refusal will do too: only silence is a failure.
 func (s *server) probeServer(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
@@ -71,11 +69,10 @@ func (s *server) probeServer(ctx context.Context) error {
 	}
 	defer conn.Close()
 	deadline, _ := ctx.Deadline()
-	request, _ := new(pgproto3.SSLRequest).Encode(nil) // it has no content
 	if err := conn.SetDeadline(deadline); err != nil {
 		return err
 	}
-	_, _ = conn.Write(request) // then the read fails too
+	_ = conn.(halfCloser).CloseWrite() // then the read fails too
 	_, err = io.ReadFull(conn, make([]byte, 1))
 	if errors.Is(err, os.ErrDeadlineExceeded) {
 		return err
@@ -83,7 +80,10 @@ func (s *server) probeServer(ctx context.Context) error {
 	return nil
 }
 
-// address returns where the postmaster listens. It prefers the Unix socket, which offers no TLS, and so logs no broken handshake.
+// halfCloser is a TCP or Unix connection.
+type halfCloser interface{ CloseWrite() error }
+
+// address returns where the postmaster listens.
 func (s *server) address() (network, address string) {
 	const portLine, socketLine, hostLine = 3, 4, 5            // as in pidfile.h, from 0
 	content, _ := overlay.ReadPIDFile(clone.OverlayOf(s.dir)) // it may have exited

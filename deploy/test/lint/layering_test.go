@@ -223,7 +223,7 @@ var outside = map[string][]string{
 	"google.golang.org/grpc":              {"pageapi", "cmd/everpage", "cmd/doctor/examine", "cmd/internal/sources", "cmd/takeover", "cmd/node/internal/peer", "cmd/node/internal/rpc", "cmd/node/internal/branchrpc", "deploy"},
 	"github.com/cockroachdb/pebble":       {"chunk", "wal", "cmd/node/internal/follow", "deploy"}, // but for chunk: the file system interface
 	"github.com/hanwen/go-fuse":           {"pageapi/fusefs", "deploy"},
-	"github.com/jackc":                    {"wal/stream", "cmd/clone", "cmd/endpoint", "cmd/everpage", "cmd/internal", "cmd/primary/machine", "cmd/prove", "cmd/replay", "cmd/rows", "cmd/sortorder", "deploy"},
+	"github.com/jackc":                    {"wal/stream", "cmd/clone", "cmd/endpoint", "cmd/everpage", "cmd/internal", "cmd/prove", "cmd/replay", "cmd/rows", "cmd/sortorder", "deploy"},
 	"github.com/spf13":                    {"cmd/everpage", "cmd/internal/values", "deploy"},
 	"github.com/coreos/go-systemd":        {"cmd/everpage"},
 	"github.com/hashicorp":                {"cluster", "deploy/test/sim"},
