@@ -39,7 +39,7 @@ func TestOperatorControls_Slow(t *testing.T) {
 	refused(t, m.node(), 1, []string{"specify one of those"}, "history", "fail-over", "--to", "127.0.0.1")
 	for _, successor := range []*primarytest.Copy{third, second, third} {
 		m.awaitSpare(successor)
-		wantText(t, m.node().Must(t, "history", "fail-over", "--to", successor.Address), successor.Address)
+		wantText(t, m.node().Must(t, "history", "fail-over", "--to", successor.Address), successor.Home())
 		m.awaitHolder(successor)
 	}
 }
