@@ -59,6 +59,7 @@ type Lock struct {
 	Directory string // empty while the database is being created
 	Period    time.Duration
 	Renewed   uint64 // index of the last renewal
+	Starting  bool   `json:",omitempty"` // as in the last HoldLock
 }
 
 // Claim asks for the lock.
@@ -138,6 +139,8 @@ type HoldLock struct {
 	Shutdown pg.LSN `json:",omitempty"`
 	// Seed, in place of a Directory, is the system identifier of a database that is being created.
 	Seed uint64 `json:",omitempty"`
+	// Starting says that its server accepts no connections yet. It requires fsm.SenderFormat.
+	Starting bool `json:",omitempty"`
 }
 
 // LockStanding is the answer to HoldLock.

@@ -147,6 +147,7 @@ func holdLock(s *State, c *command.HoldLock) (command.LockStanding, error) {
 		s.Primary.Server = c.Name
 	}
 	s.acquire(c.Claim, c.Directory)
+	s.Primary.Lock.Starting = c.Starting
 	return command.LockHeld, nil
 }
 

@@ -206,7 +206,7 @@ func (f *failOver) send(ctx context.Context, client *pageapi.Client, req *pb.Ord
 	return pageapi.CallError(address, err)
 }
 
-// await returns the view once an order has ended. It says once if that takes long.
+// await returns the view once an order has ended, and the successor accepts connections. It says once if that takes long.
 func (f *failOver) await(ctx context.Context, client *pageapi.Client, id string) (*pb.PrimaryView, error) {
 	slow := time.Now().Add(f.g.timeout)
 	for {
@@ -214,7 +214,7 @@ func (f *failOver) await(ctx context.Context, client *pageapi.Client, id string)
 			return nil, err
 		}
 		view, err := client.WatchPrimary(ctx, &pb.WatchPrimaryRequest{})
-		if err == nil && view.Order.GetId() != id {
+		if err == nil && view.Order.GetId() != id && !view.Starting {
 			return view, nil
 		}
 		if !slow.IsZero() && time.Now().After(slow) && !f.g.quiet {

@@ -5,6 +5,7 @@ import (
 	"crypto/rand"
 	"errors"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	pb "everpage/pageapi/pagepb/everpage/v1"
@@ -25,13 +26,14 @@ func validity(period time.Duration) time.Duration { return period * 85 / 100 }
 // lock is one tenure of the primary lock. It renews itself until it is released, but not while the copy's own loop is overdue and a
 // spare could do better.
 type lock struct {
-	nodes    *nodes
-	progress *progress
-	claim    *pb.LockClaim
-	period   time.Duration
-	changed  chan struct{} // receives after each answer
-	due      chan struct{} // asks for a renewal at once
-	stop     func()
+	nodes      *nodes
+	progress   *progress
+	claim      *pb.LockClaim
+	period     time.Duration
+	hasStarted atomic.Bool   // its server accepts connections
+	changed    chan struct{} // receives after each answer
+	due        chan struct{} // asks for a renewal at once
+	stop       func()
 
 	mu   sync.Mutex
 	last lockState
@@ -70,6 +72,7 @@ func (l *lock) run(ctx context.Context, req *pb.HoldLockRequest) {
 	for ctx.Err() == nil {
 		asked := time.Now()
 		pause := renewRetry
+		req = &pb.HoldLockRequest{Claim: req.Claim, Directory: req.Directory, Seed: req.Seed, Starting: !l.hasStarted.Load()}
 		isStuck := l.progress.isOverdue() && l.state().succession == pb.HoldLockResponse_SUCCESSION_SPARE
 		if !isStuck && l.renew(ctx, req, asked) {
 			pause = l.period/renewalsPerPeriod - time.Since(asked)

@@ -120,6 +120,8 @@ type Server interface {
 	Probe(ctx context.Context, part Part) error
 	// Certify renews the server's certificate, if that is the cluster's, and is due or lacks any of some hosts.
 	Certify(ctx context.Context, pages *pageapi.Client, hosts []string) error
+	// Started is closed once it accepts connections, if only on its Unix socket.
+	Started() <-chan struct{}
 	// IsOpen reports whether it has begun to admit the clients that its configuration allows.
 	IsOpen() bool
 	// Reload makes it read its configuration again.

@@ -29,7 +29,7 @@ const (
 	stableAfter = 2 * time.Minute
 	maxBackoff  = 30 * time.Second
 
-	// suspectFor is how long no holder gives way to a copy that has given way itself. The nodes may be at fault.
+	// suspectFor is how long no holder gives way to a copy that was unreachable itself. The nodes may be at fault.
 	suspectFor = 2 * time.Minute
 )
 
@@ -38,14 +38,13 @@ type runner struct {
 	Options
 	nodes *nodes
 
-	problem    error // of the last Machine.Check
-	checkAt    time.Time
-	checked    string // PrimaryView.Configuration at that check
-	failures   int    // in a row
-	failedAt   time.Time
-	gaveWayAt  time.Time
-	gaveWayFor error
-	notBefore  time.Time // of the next acquisition
+	problem   error // of the last Machine.Check
+	checkAt   time.Time
+	checked   string // PrimaryView.Configuration at that check
+	failures  int    // in a row
+	failedAt  time.Time
+	gaveWayAt time.Time
+	notBefore time.Time // of the next acquisition
 
 	failedStarts int    // servers in a row that have ended with errNoStart
 	delivered    string // the last PrimaryView.Deliver, once that is done
@@ -171,8 +170,9 @@ func (r *runner) backOff(ctx context.Context, err error) {
 	}
 	if errors.Is(err, errGaveWay) {
 		pause = max(pause, r.Period)
+	}
+	if errors.Is(err, errUnreachable) {
 		r.gaveWayAt = time.Now()
-		r.gaveWayFor = err
 	}
 	r.failures++
 	r.failedAt = time.Now()
@@ -201,7 +201,7 @@ func (r *runner) watch(ctx context.Context, purpose pb.WatchPrimaryRequest_Purpo
 		case r.failedStarts > 1 && time.Since(r.failedAt) < suspectFor:
 			req.Copy.Problem = errNoStart.Error()
 		case time.Since(r.gaveWayAt) < suspectFor:
-			req.Copy.Problem = r.gaveWayFor.Error()
+			req.Copy.Problem = errUnreachable.Error()
 		case time.Now().Before(r.notBefore): // no order may wait for it
 			req.Copy.Problem = "its last attempts to run the primary have failed; see its log"
 		}

@@ -18,12 +18,13 @@ import (
 
 // The reasons for which a server ends, other than a shutdown that was asked for.
 var (
-	errExited    = errors.New("its server has exited")
-	errReplaced  = errors.New("its server was replaced")
-	errGaveWay   = errors.New("it has given way to a spare")
-	errStranded  = errors.New("its server could not shut down, because too few nodes take its WAL")
-	errDisobeyed = errors.New("its server has not reacted to the order to shut down, and the nodes do not confirm its lock")
-	errNoStart   = errors.New(`its server has exited before it could send any WAL. If the server's log names a setting, ` +
+	errExited      = errors.New("its server has exited")
+	errReplaced    = errors.New("its server was replaced")
+	errGaveWay     = errors.New("it has given way to a spare")
+	errUnreachable = fmt.Errorf("too few nodes get its WAL, so %w", errGaveWay)
+	errStranded    = errors.New("its server could not shut down, because too few nodes take its WAL")
+	errDisobeyed   = errors.New("its server has not reacted to the order to shut down, and the nodes do not confirm its lock")
+	errNoStart     = errors.New(`its server has exited before it could send any WAL. If the server's log names a setting, ` +
 		`start the command with "-- -c NAME=VALUE", and then correct the setting with ALTER SYSTEM`)
 )
 
@@ -160,6 +161,7 @@ func (r *runner) supervise(ctx context.Context, h *holding, e events) error {
 	server, state, outcome := h.server, running, errExited
 	interrupted, stranded := ctx.Done(), false
 	mayShutDown := e.streamedOrAfter(streamWait) // nil once that has happened
+	started := server.Started()                  // nil once that has happened
 	var stoppingSince time.Time
 	var obeyed <-chan struct{} // nil unless a server that is stopping may still have sessions
 	probing, stopProbing := context.WithCancel(context.WithoutCancel(ctx))
@@ -213,6 +215,10 @@ func (r *runner) supervise(ctx context.Context, h *holding, e events) error {
 		select {
 		case <-server.Exited():
 			return outcome
+		case <-started:
+			started = nil
+			h.lock.hasStarted.Store(true)
+			signal(h.lock.due)
 		case <-obeyed:
 			obeyed = nil
 		case <-interrupted:
@@ -223,7 +229,7 @@ func (r *runner) supervise(ctx context.Context, h *holding, e events) error {
 			server.Reload()
 		case <-e.giveWay:
 			if state != stopping { // a shutdown would wait for the nodes
-				return kill(fmt.Errorf("too few nodes get its WAL, so %w", errGaveWay))
+				return kill(errUnreachable)
 			}
 		case <-e.stranded:
 			stranded = state == stopping

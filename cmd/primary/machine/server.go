@@ -7,7 +7,6 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
-	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -26,14 +25,24 @@ type server struct {
 	*process
 	*launch
 	access  access
-	isReady atomic.Bool // its postmaster has said so
+	started chan struct{} // is closed once its postmaster says that it is ready
 	cleared chan struct{}
 }
 
 // IsOpen implements primary.Server.
-func (s *server) IsOpen() bool { return s.access == asConfigured && s.isReady.Load() && !s.hasExited() }
+func (s *server) IsOpen() bool {
+	select {
+	case <-s.started:
+		return s.access == asConfigured && !s.hasExited()
+	default:
+		return false
+	}
+}
 
-// awaitReady sets isReady.
+// Started implements primary.Server.
+func (s *server) Started() <-chan struct{} { return s.started }
+
+// awaitReady closes started.
 func (s *server) awaitReady() {
 	for statusOf(clone.OverlayOf(s.dir)) != "ready" {
 		select {
@@ -42,7 +51,7 @@ func (s *server) awaitReady() {
 		case <-time.After(startPoll):
 		}
 	}
-	s.isReady.Store(true)
+	close(s.started)
 }
 
 // Reload implements primary.Server.

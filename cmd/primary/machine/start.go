@@ -158,7 +158,7 @@ func (l *launch) start(ctx context.Context) (primary.Server, error) {
 	if err != nil {
 		return nil, err
 	}
-	s := &server{process: p, launch: l, access: mode, cleared: make(chan struct{})}
+	s := &server{process: p, launch: l, access: mode, started: make(chan struct{}), cleared: make(chan struct{})}
 	go s.awaitReady()
 	go l.clearAfter(s, l.dir)
 	go l.forwardMountLog(l.dir, s.cleared)

@@ -29,25 +29,41 @@ const (
 
 // enableTLS turns TLS on in the first directory of a database. It reports false if the cluster has no certificates.
 func (m *Machine) enableTLS(ctx context.Context, pages *pageapi.Client, root *os.Root) (bool, error) {
-	key, err := pki.NewServerKey()
-	if err != nil {
-		return false, err
-	}
-	certificate, err := issue(ctx, pages, key, m.HostNames)
+	err := m.createCertificate(ctx, pages, root)
 	if errors.Is(err, pageapi.ErrNoCertificates) {
 		return false, nil
 	}
 	if err != nil {
-		return false, fmt.Errorf("could not get a certificate for the server: %w", err)
+		return false, err
 	}
 	settings, err := root.ReadFile("postgresql.conf")
 	if err != nil {
 		return false, err
 	}
-	return true, errors.Join(
-		replaceFile(root, keyFile, key),
-		replaceFile(root, certificateFile, certificate),
-		replaceFile(root, "postgresql.conf", withSetting(settings, "ssl", "on")))
+	return true, replaceFile(root, "postgresql.conf", withSetting(settings, "ssl", "on"))
+}
+
+// replaceLostKey follows a recovery from an object store without a store key, which has no private key.
+func (m *Machine) replaceLostKey(ctx context.Context, pages *pageapi.Client, root *os.Root, lost []string) error {
+	if !slices.Contains(lost, keyFile) {
+		return nil
+	}
+	if err := m.createCertificate(ctx, pages, root); !errors.Is(err, pageapi.ErrNoCertificates) {
+		return err
+	}
+	return nil
+}
+
+func (m *Machine) createCertificate(ctx context.Context, pages *pageapi.Client, root *os.Root) error {
+	key, err := pki.NewServerKey()
+	if err != nil {
+		return err
+	}
+	certificate, err := issue(ctx, pages, key, m.HostNames)
+	if err != nil {
+		return fmt.Errorf("could not get a certificate for the server: %w", err)
+	}
+	return errors.Join(replaceFile(root, keyFile, key), replaceFile(root, certificateFile, certificate))
 }
 
 func issue(ctx context.Context, pages *pageapi.Client, key []byte, hosts []string) ([]byte, error) {

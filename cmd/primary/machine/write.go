@@ -141,7 +141,12 @@ func (m *Machine) Write(ctx context.Context, t *takeover.TakeOver, mountID strin
 	if err := m.install(dir, in); err != nil {
 		return err
 	}
-	return m.inDirectory(dir, func(root *os.Root) error { return m.admitClients(ctx, pages, root) })
+	return m.inDirectory(dir, func(root *os.Root) error {
+		if err := m.replaceLostKey(ctx, pages, root, kept.Missing); err != nil {
+			return err
+		}
+		return m.admitClients(ctx, pages, root)
+	})
 }
 
 // inheritAttached logs nothing for the first directory of a new database, which has nothing to inherit.

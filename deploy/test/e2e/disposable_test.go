@@ -96,9 +96,7 @@ func TestStandbysNeedPageImages_Slow(t *testing.T) {
 	refused(t, n, 2, advice, "clone", "create", "standby", "--standby", "--clones", newCloneHome(t, n).Dir)
 
 	// A successor has made no checkpoint yet.
-	directory := m.awaitHolder(c)
 	n.Must(t, "history", "fail-over")
-	m.awaitView("the nodes follow a successor", func(v *pb.PrimaryView) bool { return v.Followed != "" && v.Followed != directory })
 	m.awaitReadable()
 	refused(t, n, 2, advice, "restore", dir, "--standby")
 

@@ -176,7 +176,7 @@ func TestInvalidConfigurationStopsNoDatabase_Slow(t *testing.T) {
 	overSocket := fmt.Sprintf("%s/psql -h %s -p %s -XAtc 'select pg_reload_conf()'", m.bin, c.Sockets, strings.Split(c.Address, ":")[1])
 	for message, edit := range map[string]struct{ spoil, repair string }{
 		"invalid authentication method": {"echo 'host all all all sometimes' >>pg_hba.conf", "sed -i /sometimes/d pg_hba.conf"},
-		"server.crt":                    {"echo 'ssl = on' >>postgresql.conf", makeKey},
+		"server.crt":                    {"rm server.crt server.key", makeKey},
 	} {
 		m.asServer(c, edit.spoil)
 		directory := m.awaitHolder(c)

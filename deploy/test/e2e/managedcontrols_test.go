@@ -40,7 +40,7 @@ func TestOperatorControls_Slow(t *testing.T) {
 	for _, successor := range []*primarytest.Copy{third, second, third} {
 		m.awaitSpare(successor)
 		wantText(t, m.node().Must(t, "history", "fail-over", "--to", successor.Address), successor.Home())
-		m.awaitHolder(successor)
+		want(t, primarytest.URL(successor), "select pg_is_in_recovery()", "f") // at the first attempt
 	}
 }
 

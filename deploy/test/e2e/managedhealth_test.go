@@ -62,6 +62,12 @@ func TestHungServerIsReplaced_Slow(t *testing.T) {
 	m.awaitLog(first, "its server has not answered")
 	m.wantCommits()
 
+	gaveWay := time.Now()
+	m.awaitSpare(first)
+	if time.Since(gaveWay) > time.Minute {
+		t.Error("the former holder was distrusted for its server's fault")
+	}
+
 	noError(t, first.Stop())
 	noError(t, syscall.Kill(m.mountOf(second), syscall.SIGSTOP))
 	m.awaitOtherDirectory(directory) // on the same machine

@@ -154,7 +154,7 @@ func TestPrimaryReturnsFromTheStoreAlone_Slow(t *testing.T) {
 	m.awaitLog(c, "fail-over --force")
 	output(t, n, "history", "fail-over", "--force")
 	m.awaitValue(countLog, "1")
-	m.commitOn(m.url())
+	m.commitOn(m.url() + "&sslmode=require")
 	m.wantNoLogin()
 }
 

@@ -397,7 +397,9 @@ func (p *copyProcess) Start(_ context.Context, id string) (primary.Server, error
 	d.sealed.Store(0)
 	d.mayLag.Store(false)
 	ctx, cancel := context.WithCancel(d.source.w.ctx)
-	server := &copyServer{process: p, directory: d, mount: mount, running: ctx, interrupt: cancel, exited: make(chan struct{})}
+	server := &copyServer{process: p, directory: d, mount: mount, running: ctx, interrupt: cancel}
+	server.started = make(chan struct{})
+	server.exited = make(chan struct{})
 	p.server = server
 	p.managed.processes.Go(func() { server.run(ctx) })
 	return server, nil

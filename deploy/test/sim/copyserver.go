@@ -39,6 +39,7 @@ type copyServer struct {
 	mount     *copyMount
 	running   context.Context    // ends with its sessions
 	interrupt context.CancelFunc // ends running
+	started   chan struct{}
 	exited    chan struct{}
 
 	postmaster hang // it starts no session and handles no signal, but the sessions that exist go on
@@ -79,6 +80,7 @@ func (s *copyServer) noteFlush(flushed pg.LSN) (isLast bool) {
 	case s.hasEnded():
 	case s.phase == serverStarting:
 		s.phase = serverServing
+		close(s.started)
 	case s.phase == serverStopping && flushed > s.checkpoint:
 		s.directory.shutdown.Store(uint64(s.checkpoint))
 		return true
@@ -239,6 +241,9 @@ func (s *copyServer) Probe(ctx context.Context, part primary.Part) error {
 func (s *copyServer) Certify(context.Context, *pageapi.Client, []string) error {
 	return s.process.useDisk()
 }
+
+// Started implements primary.Server.
+func (s *copyServer) Started() <-chan struct{} { return s.started }
 
 // IsOpen implements primary.Server.
 func (s *copyServer) IsOpen() bool {

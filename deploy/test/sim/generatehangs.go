@@ -49,9 +49,8 @@ func (g *generator) weakenNodes() {
 // sicken leaves one machine well, and returns the seconds within which that must serve.
 func (g *generator) sicken() int {
 	const (
-		afterProbe = 40  // the silence of a part, and a take-over
-		afterStep  = 85  // the limit of a step, the period of the lock, and a take-over
-		afterBoth  = 150 // a copy that has given way is no spare for two minutes
+		afterProbe = 40 // the silence of a part, and a take-over
+		afterStep  = 85 // the limit of a step, the period of the lock, and a take-over
 	)
 	kinds := 2
 	if g.copies > 1 {
@@ -79,7 +78,7 @@ func (g *generator) sicken() int {
 	default:
 		g.add("hang spares %s", choose(g, "write", "start", "disk"))
 		g.add("hang holder %s", choose(g, "server", "mount"))
-		return afterBoth + afterStep*(g.copies-1)
+		return afterProbe + afterStep*(g.copies-1)
 	}
 	return afterProbe
 }

@@ -114,6 +114,7 @@ func (c *Coordinator) HoldLock(ctx context.Context, claim Claim, d Directory, se
 		return command.LockWithheld, false, nil
 	}
 	hold := &command.HoldLock{Claim: c.withExpiry(s, claim), Directory: d.ID, Shutdown: d.Shutdown, Seed: seed}
+	hold.Starting = d.Starting && s.Format >= fsm.SenderFormat
 	standing, err := cluster.ProposeFor[command.LockStanding](ctx, c.cluster, hold)
 	if err != nil {
 		return "", false, err

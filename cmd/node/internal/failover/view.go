@@ -76,6 +76,7 @@ type Copy struct {
 type Directory struct {
 	ID       string
 	Shutdown pg.LSN // its last checkpoint, if its server was shut down cleanly
+	Starting bool   // its server accepts no connections yet; only HoldLock is told
 
 	// These are set once a cluster has followed it.
 	Cluster  string // ID of the last one
@@ -85,6 +86,7 @@ type Directory struct {
 
 // View is how the source stands for a copy.
 type View struct {
+	Starting   bool // the server of Holder accepts no connections yet
 	Phase      Phase
 	Holder     *command.PrimaryCopy // nil if the lock is free or has expired
 	Spares     []command.Spare
@@ -110,6 +112,7 @@ func (c *Coordinator) View(s *cluster.State, who Copy) View {
 	v.Configuration = configurationOf(s)
 	if c.hasHolder(s) {
 		v.Holder = &s.Primary.Lock.PrimaryCopy
+		v.Starting = s.Primary.Lock.Starting
 	}
 	v.Spares = currentSpares(s)
 	if v.Refusal == nil && who.Name != "" {

@@ -113,7 +113,7 @@ func claimFromWire(c *pb.LockClaim) (failover.Claim, error) {
 func viewToWire(v failover.View) *pb.PrimaryView {
 	view := &pb.PrimaryView{
 		Phase: phases[v.Phase], Followed: v.Followed, Resumable: v.Resumable, Replaced: v.Deletable, Deliver: v.Deliver, Awaited: v.Awaited,
-		CarriedOut: v.CarriedOut, AcceptsWal: true, Configuration: v.Configuration,
+		CarriedOut: v.CarriedOut, AcceptsWal: true, Configuration: v.Configuration, Starting: v.Starting,
 	}
 	if v.Holder != nil {
 		view.Holder = &pb.PrimaryCopy{Name: v.Holder.Name, Address: v.Holder.Address}
@@ -189,6 +189,7 @@ func (a *admin) HoldLock(ctx context.Context, req *pb.HoldLockRequest) (*pb.Hold
 	if datadir.TakeOverID.MatchString(directory.ID) == (req.Seed != 0) {
 		return nil, status.Error(codes.InvalidArgument, "the primary lock requires either a directory or a seed")
 	}
+	directory.Starting = req.Starting
 	standing, ordered, err := a.n.failover.HoldLock(ctx, claim, directory, req.Seed)
 	return &pb.HoldLockResponse{Standing: standings[standing], Ordered: ordered, Succession: successions[a.n.failover.Succession()]}, adminError(err)
 }

@@ -520,6 +520,7 @@ type PrimaryView struct {
 	Awaited       []string               `protobuf:"bytes,13,rep,name=awaited,proto3" json:"awaited,omitempty"`                          // the machines that have yet to report to the recovered nodes
 	AcceptsWal    bool                   `protobuf:"varint,14,opt,name=accepts_wal,json=acceptsWal,proto3" json:"accepts_wal,omitempty"` // false for a node of release 0.8
 	Configuration string                 `protobuf:"bytes,15,opt,name=configuration,proto3" json:"configuration,omitempty"`              // changes with the kept configuration
+	Starting      bool                   `protobuf:"varint,16,opt,name=starting,proto3" json:"starting,omitempty"`                       // the holder's server accepts no connections yet
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -652,6 +653,13 @@ func (x *PrimaryView) GetConfiguration() string {
 	return ""
 }
 
+func (x *PrimaryView) GetStarting() bool {
+	if x != nil {
+		return x.Starting
+	}
+	return false
+}
+
 type FailoverOrder struct {
 	state           protoimpl.MessageState `protogen:"open.v1"`
 	Id              string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
@@ -741,6 +749,7 @@ type HoldLockRequest struct {
 	Claim         *LockClaim             `protobuf:"bytes,1,opt,name=claim,proto3" json:"claim,omitempty"`
 	Directory     *PrimaryDirectory      `protobuf:"bytes,2,opt,name=directory,proto3" json:"directory,omitempty"` // has shutdown_lsn only until its server is started again
 	Seed          uint64                 `protobuf:"varint,3,opt,name=seed,proto3" json:"seed,omitempty"`          // in place of that: the system identifier of a database that is being created
+	Starting      bool                   `protobuf:"varint,4,opt,name=starting,proto3" json:"starting,omitempty"`  // the directory's server accepts no connections yet
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -794,6 +803,13 @@ func (x *HoldLockRequest) GetSeed() uint64 {
 		return x.Seed
 	}
 	return 0
+}
+
+func (x *HoldLockRequest) GetStarting() bool {
+	if x != nil {
+		return x.Starting
+	}
+	return false
 }
 
 type HoldLockResponse struct {
@@ -2041,7 +2057,7 @@ const file_everpage_v1_primary_proto_rawDesc = "" +
 	"\fPURPOSE_LOOK\x10\x00\x12\x10\n" +
 	"\fPURPOSE_WAIT\x10\x01\x12\x11\n" +
 	"\rPURPOSE_LEAVE\x10\x02\x12\x10\n" +
-	"\fPURPOSE_HOLD\x10\x03\"\xea\x04\n" +
+	"\fPURPOSE_HOLD\x10\x03\"\x86\x05\n" +
 	"\vPrimaryView\x124\n" +
 	"\x05phase\x18\x01 \x01(\x0e2\x1e.everpage.v1.PrimaryView.PhaseR\x05phase\x120\n" +
 	"\x06holder\x18\x02 \x01(\v2\x18.everpage.v1.PrimaryCopyR\x06holder\x120\n" +
@@ -2059,7 +2075,8 @@ const file_everpage_v1_primary_proto_rawDesc = "" +
 	"\aawaited\x18\r \x03(\tR\aawaited\x12\x1f\n" +
 	"\vaccepts_wal\x18\x0e \x01(\bR\n" +
 	"acceptsWal\x12$\n" +
-	"\rconfiguration\x18\x0f \x01(\tR\rconfiguration\"[\n" +
+	"\rconfiguration\x18\x0f \x01(\tR\rconfiguration\x12\x1a\n" +
+	"\bstarting\x18\x10 \x01(\bR\bstarting\"[\n" +
 	"\x05Phase\x12\x0f\n" +
 	"\vPHASE_EMPTY\x10\x00\x12\x11\n" +
 	"\rPHASE_MANAGED\x10\x02\x12\x11\n" +
@@ -2072,11 +2089,12 @@ const file_everpage_v1_primary_proto_rawDesc = "" +
 	"\x06branch\x18\x03 \x01(\rR\x06branch\x12\x10\n" +
 	"\x03lsn\x18\x04 \x01(\x04R\x03lsn\x12)\n" +
 	"\x10discard_unlogged\x18\x05 \x01(\bR\x0fdiscardUnlogged\x12\x0e\n" +
-	"\x02to\x18\x06 \x01(\tR\x02to\"\x90\x01\n" +
+	"\x02to\x18\x06 \x01(\tR\x02to\"\xac\x01\n" +
 	"\x0fHoldLockRequest\x12,\n" +
 	"\x05claim\x18\x01 \x01(\v2\x16.everpage.v1.LockClaimR\x05claim\x12;\n" +
 	"\tdirectory\x18\x02 \x01(\v2\x1d.everpage.v1.PrimaryDirectoryR\tdirectory\x12\x12\n" +
-	"\x04seed\x18\x03 \x01(\x04R\x04seed\"\xe4\x02\n" +
+	"\x04seed\x18\x03 \x01(\x04R\x04seed\x12\x1a\n" +
+	"\bstarting\x18\x04 \x01(\bR\bstarting\"\xe4\x02\n" +
 	"\x10HoldLockResponse\x12B\n" +
 	"\bstanding\x18\x01 \x01(\x0e2&.everpage.v1.HoldLockResponse.StandingR\bstanding\x12\x18\n" +
 	"\aordered\x18\x03 \x01(\bR\aordered\x12H\n" +
