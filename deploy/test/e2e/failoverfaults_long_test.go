@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 	"regexp"
 	"slices"
+	"strings"
 	"syscall"
 	"time"
 
@@ -128,12 +129,16 @@ func (s *failoverSite) hangDisk(holder int) {
 	s.awaitSuccessor(holder)
 }
 
-// hangTakeOver has the spare acquire the lock with a disk that hangs. The former holder must get the primary back.
+// hangTakeOver freezes the spare's disk as soon as that takes over. The former holder must get the primary back.
 func (s *failoverSite) hangTakeOver(holder int) {
 	spare := s.copies[1-holder]
+	logged := len(spare.Log())
+	s.copies[holder].Signal(syscall.SIGTERM)
+	for ctx := withPatience(s.t); !strings.Contains(spare.Log()[logged:], "taking over"); {
+		noError(s.t, retry.Sleep(ctx, 2*time.Millisecond))
+	}
 	defer s.freezeDisk(1 - holder)()
-	noError(s.t, s.copies[holder].Stop())
-	s.awaitView("the spare has the lock", func(v *pb.PrimaryView) bool { return v.Holder.GetAddress() == spare.Address })
+	s.copies[holder].ExitCode()
 	noError(s.t, s.copies[holder].Start())
 	s.awaitSuccessor(1 - holder)
 }

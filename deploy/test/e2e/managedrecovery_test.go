@@ -230,6 +230,7 @@ func TestRecoveryGetsAllKeptFiles_Slow(t *testing.T) {
 	noError(t, <-changed)
 	m.awaitHolder(holder)
 	m.awaitSpare(spare)
+	m.awaitView("a take-over is possible", func(v *pb.PrimaryView) bool { return v.Refusal == "" })
 
 	noError(t, holder.KillMachine())
 	m.awaitHolder(spare)
