@@ -57,6 +57,9 @@ func (t *tree) Open(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenOut) 
 	if !writable && t.keeps(n.file.Path()) {
 		t.keeper.Reading(n.file.Path(), in.Pid)
 	}
+	if result := t.admitProcess(in.Pid, n.file.Path()); !result.Ok() {
+		return result
+	}
 	if segment := t.segmentOf(n.file.Path()); segment != "" {
 		if result := t.openSegment(in.Pid, in.Flags, segment); !result.Ok() {
 			return result

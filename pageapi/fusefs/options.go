@@ -52,6 +52,8 @@ type WALDisk interface {
 	Open(ctx context.Context) error
 	// Flush is the fdatasync of a segment. It must call check after reading the segment, and fail if that does.
 	Flush(ctx context.Context, segment string, check func() error) error
+	// Admit is called when a process of the server connects to a database.
+	Admit(ctx context.Context, pid uint32) error
 	// Remove takes the place of removing a segment.
 	Remove(segment string) error
 	// EarlierSize returns the size of a segment that precedes the directory, and 0 for any other.

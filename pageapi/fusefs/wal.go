@@ -9,6 +9,7 @@ import (
 	"hash/crc32"
 	"io/fs"
 	"path"
+	"strings"
 	"syscall"
 
 	"github.com/hanwen/go-fuse/v2/fuse"
@@ -39,6 +40,20 @@ func (t *tree) openSegment(pid, flags uint32, segment string) fuse.Status {
 	ctx, leave := t.fs.callers.enter(pid)
 	defer leave()
 	return t.walStatus(t.fs.wal.Open(ctx), "could not open", segment)
+}
+
+// admitProcess notices the connection to a database by its version file, which each process reads first (ValidatePgVersion).
+func (t *tree) admitProcess(pid uint32, p string) fuse.Status {
+	if !t.isBuffered() || !strings.HasSuffix(p, "/PG_VERSION") {
+		return fuse.OK
+	}
+	ctx, leave := t.fs.callers.enter(pid)
+	defer leave()
+	if err := t.fs.wal.Admit(ctx, pid); err != nil {
+		t.fs.o.Log.Error("could not admit a process", "pid", pid, "error", err)
+		return fuse.EIO
+	}
+	return fuse.OK
 }
 
 // syncWAL serves an fsync in pg_wal. Only fdatasync of a segment is a flush. PostgreSQL uses fsync for all else, such as a new

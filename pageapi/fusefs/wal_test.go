@@ -22,9 +22,10 @@ type countedWAL struct {
 	down    atomic.Bool
 }
 
-func (*countedWAL) Open(context.Context) error { return nil }
-func (*countedWAL) Remove(string) error        { return nil }
-func (*countedWAL) EarlierSize(string) int64   { return 0 }
+func (*countedWAL) Open(context.Context) error          { return nil }
+func (*countedWAL) Remove(string) error                 { return nil }
+func (*countedWAL) Admit(context.Context, uint32) error { return nil }
+func (*countedWAL) EarlierSize(string) int64            { return 0 }
 
 func (*countedWAL) ReadEarlier(context.Context, string) ([]byte, error) { return nil, os.ErrNotExist }
 

@@ -19,9 +19,11 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"everpage/deploy/test/internal/ledger"
+	"everpage/deploy/test/pgtest"
 	"everpage/deploy/test/primarytest"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal/pg"
+	"everpage/wal/retry"
 )
 
 func TestNothingPassesWithoutAMajority_Slow(t *testing.T) {
@@ -334,4 +336,42 @@ func (m *managed) followWAL(from pg.LSN) pg.LSN {
 		m.t.Fatal(err)
 	}
 	return from
+}
+
+// A worker that restarts would confirm the asynchronous commits of its predecessor, and a successor would never get those rows.
+func TestSubscriptionConfirmsOnlyWhatTheNodesHave_Slow(t *testing.T) {
+	t.Parallel()
+	m := newManaged(t, 1)
+	c := m.newCopy()
+	c.Options = append(c.Options, "-c", "wal_retrieve_retry_interval=100ms")
+	c.Args[slices.Index(c.Args, "--failover-after")+1] = "5m" // so that the server is not paused
+	m.createOn(c)
+	const table = "create table published (id serial primary key)"
+	publisher := pgtest.New(t, pgtest.Config{Settings: map[string]string{"wal_level": "logical", "wal_sender_timeout": "2s"}})
+	publisher.MustSQL(t, "postgres", table, "create publication everything for table published")
+	m.must(table, "create subscription everything connection '"+publisher.URI("postgres")+"' publication everything")
+	observer := openSession(t, m.url())
+	// publish returns a condition for the publisher's slot.
+	publish := func(rows int) (isConfirmed string) {
+		publisher.MustSQL(t, "postgres", "insert into published default values")
+		lsn, err := publisher.CurrentLSN(t.Context())
+		noError(t, err)
+		eventually(t, "the row is applied", func() (bool, string) {
+			var count int
+			noError(t, observer.QueryRow(withPatience(t), "select count(*) from published").Scan(&count))
+			return count == rows, ""
+		})
+		publisher.MustSQL(t, "postgres", "select pg_terminate_backend(active_pid) from pg_replication_slots")
+		return "select confirmed_flush_lsn >= '" + lsn + "' from pg_replication_slots where slot_name = 'everything'"
+	}
+	for rows := 1; rows <= 3; rows++ { // which also caches all pages that a worker needs
+		noError(t, publisher.WaitTrue(withPatience(t), publish(rows)))
+	}
+
+	m.killNodes()
+	isConfirmed := publish(4)
+	noError(t, retry.Sleep(t.Context(), 4*time.Second))
+	want(t, publisher.URI("postgres"), isConfirmed, "f")
+	noError(t, m.nodes[0].StartAgain(t.Context()))
+	noError(t, publisher.WaitTrue(withPatience(t), isConfirmed))
 }
