@@ -33,8 +33,9 @@ const changedSetting = "log_parameter_max_length"
 
 // pgBackRest returns its command line. All machines share the repository.
 func (l *filesLoad) pgBackRest(data string) string {
-	return fmt.Sprintf("pgbackrest --no-config --stanza=main --repo1-path=%[1]s/repo --lock-path=%[1]s/lock --log-level-file=off --pg1-path=%[2]s",
-		l.repository, data)
+	// Not all of its commands accept the option for the lock.
+	const line = "PGBACKREST_LOCK_PATH=%[1]s/lock pgbackrest --no-config --stanza=main --repo1-path=%[1]s/repo --log-level-file=off --pg1-path=%[2]s"
+	return fmt.Sprintf(line, l.repository, data)
 }
 
 func (s *failoverSite) startFilesLoad(clients *ledger.Clients) *filesLoad {
