@@ -1,6 +1,7 @@
 package command
 
 import (
+	"net"
 	"slices"
 	"strconv"
 	"strings"
@@ -60,6 +61,13 @@ type Lock struct {
 	Period    time.Duration
 	Renewed   uint64 // index of the last renewal
 	Starting  bool   `json:",omitempty"` // as in the last HoldLock
+}
+
+// IsKnownAs accepts a copy's name, its host name, its address and the host of that.
+func (c PrimaryCopy) IsKnownAs(name string) bool {
+	machine, _, _ := strings.Cut(c.Name, ":")
+	host, _, _ := net.SplitHostPort(c.Address) // it is valid
+	return slices.Contains([]string{c.Name, machine, c.Address, host}, name)
 }
 
 // Claim asks for the lock.

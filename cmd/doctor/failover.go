@@ -77,6 +77,11 @@ func failover(r *Report) (list []Fault) {
 			Fault: "no primary is running, and no spare may take over", Cause: view.Refusal,
 			Cure: `bring back what is missing; the command on the old primary's machine can resume it after a pause or a clean shutdown`,
 		})
+	case view.Holder == nil && r.Status.Primary.Suspended:
+		return append(list, Fault{
+			Fault: "no primary is running", Cause: "failover is suspended",
+			Cure: `start "everpage primary" on the primary's machine, or let a spare take over once: everpage history fail-over`,
+		})
 	case view.Holder == nil:
 		return append(list, Fault{Fault: "no primary is running", Cause: "no copy has the primary lock", Cure: startCopy, warning: hasSpare})
 	case view.Refusal != "":

@@ -46,6 +46,8 @@ func noticeFault(notice *pb.Notice, holder string) Fault {
 	switch {
 	case notice.Path == "":
 		f.Cure = "move those files out of the data directory"
+	case notice.Path == keptfiles.NoticePath(keptfiles.NoticeReload):
+		f.Cure = "correct that, and reload the server"
 	case isHeld:
 		f.Cure = fmt.Sprintf("once that is seen to, run on %s: rm %s", host, hint.Quote(path.Join(dir, "data", notice.Path)))
 	default:

@@ -142,7 +142,8 @@ needs a token: remove the directory "keys" in its --data, and start it with --to
 		if err := run(cmd, args); err != nil {
 			return err
 		}
-		const reminder = `replace the clients' certificates and tokens before the old authority ends; "everpage cert list" shows them`
+		const reminder = `before the old authority ends, replace the certificates and tokens that "everpage cert list" shows, ` +
+			`and give SQL clients the output of "everpage cert authority"`
 		_, err := fmt.Fprintln(cmd.ErrOrStderr(), reminder)
 		return err
 	}

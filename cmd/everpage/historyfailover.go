@@ -11,6 +11,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"everpage/cluster/command"
 	"everpage/cmd/target"
 	"everpage/pageapi"
 	"everpage/pageapi/datadir"
@@ -192,6 +193,9 @@ func (f *failOver) run(ctx context.Context, w io.Writer, client *pageapi.Client)
 		return errors.New(`the order was canceled or replaced, or another failover has followed it; see "everpage status"`)
 	}
 	holder := done.Holder.GetName()
+	if who := (command.PrimaryCopy{Name: holder, Address: done.Holder.GetAddress()}); f.to != "" && !who.IsKnownAs(f.to) {
+		return fmt.Errorf("%s has failed to take over, so the primary runs on %s", f.to, holder)
+	}
 	return f.g.printf(w, map[string]string{"holder": holder}, "the primary runs on %s\n", holder)
 }
 

@@ -206,7 +206,7 @@ func serveMonitor(address string, monitor *primary.Monitor) (stop func(), _ erro
 		return func() {}, nil
 	}
 	if _, _, err := net.SplitHostPort(address); err != nil {
-		return nil, usageError{fmt.Errorf("--http: %w", err)}
+		return nil, usageError{fmt.Errorf("--http must be like :8008 or 10.0.0.2:8008: %w", err)}
 	}
 	listener, err := net.Listen("tcp", address)
 	if err != nil {

@@ -30,7 +30,7 @@ type holding struct {
 
 func (m *Monitor) isPrimary() bool {
 	h := m.holding.Load()
-	return h != nil && h.lock.state().isValid() && h.server.IsOpen()
+	return h != nil && h.lock.state().isValid() && h.server.IsOpen() && h.health.silenceOf(PartServer) < stuckAfter
 }
 
 func (m *Monitor) isReady() bool {

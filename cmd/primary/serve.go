@@ -163,6 +163,7 @@ func (r *runner) supervise(ctx context.Context, h *holding, e events) error {
 	mayShutDown := e.streamedOrAfter(streamWait) // nil once that has happened
 	started := server.Started()                  // nil once that has happened
 	var stoppingSince time.Time
+	var wasStuck Part
 	var obeyed <-chan struct{} // nil unless a server that is stopping may still have sessions
 	probing, stopProbing := context.WithCancel(context.WithoutCancel(ctx))
 	defer stopProbing()
@@ -175,6 +176,10 @@ func (r *runner) supervise(ctx context.Context, h *holding, e events) error {
 		lock := h.lock.state()
 		stuck := h.health.count(watched[state])
 		sickness := sicknessOf(stuck, lock)
+		if stuck != wasStuck && stuck != "" && sickness == nil {
+			r.Log.Warn("a part does not answer, but no take-over could replace it now", "part", stuck)
+		}
+		wasStuck = stuck
 		obeyBy := later(lock.validUntil, stoppingSince.Add(obeyWait))
 		switch {
 		case lock.lost:

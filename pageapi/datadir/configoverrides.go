@@ -246,8 +246,8 @@ func (r *confReader) standbyIsolation() (out []override) {
 // tls switches TLS off if the server would not start with it, and notes files that stay in the source's data directory.
 func (r *confReader) tls() []override {
 	if missing := r.missingTLSFiles(); len(missing) > 0 {
-		why := fmt.Sprintf("a required file is missing (%s): private keys and files outside of the source's data directory are never copied",
-			pg.Text(strings.Join(missing, ", ")))
+		why := fmt.Sprintf("a required file is missing (%s): private keys and files outside of the source's data directory are never copied; "+
+			"without TLS, a hostssl line in pg_hba.conf admits nobody", pg.Text(strings.Join(missing, ", ")))
 		return []override{{"ssl", "off", why}}
 	}
 	for _, name := range slices.Sorted(maps.Keys(r.settings)) {

@@ -99,5 +99,8 @@ func (l Layout) PartOf(p string) Part {
 	return Configuration
 }
 
+// NoticeReload names the notice that the last reload has met an invalid file. It ends by itself.
+const NoticeReload = "reload"
+
 // NoticePath returns the path of a notice.
 func NoticePath(name string) string { return path.Join(NoticesDir, name) }

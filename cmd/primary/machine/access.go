@@ -146,3 +146,26 @@ func (s *server) endRestriction() {
 	s.Log.Info("the access rules and keys are valid again; shutting the server down to apply them")
 	s.ShutDown()
 }
+
+// noteErrors follows a reload. A running server ignores invalid files, so a notice says what its successor would make of them, until
+// they are corrected. rejection is that of the settings, if any.
+func (s *server) noteErrors(rejection error) error {
+	var text string
+	if _, isRejected := errors.AsType[rejectedError](rejection); isRejected {
+		text = fmt.Sprintf("the settings are invalid, so the next start would use those that were last in force: %v", rejection)
+	} else if s.access == asConfigured {
+		message, err := s.probeAccess()
+		if err != nil {
+			return err
+		}
+		if message != "" {
+			text = "the access rules or TLS keys are invalid, so after the next start the server would admit only its local socket: " + message
+		}
+	}
+	return s.inDirectory(s.dir, func(root *os.Root) error {
+		if text == "" {
+			return removeFile(root, keptfiles.NoticePath(keptfiles.NoticeReload))
+		}
+		return replaceFile(root, keptfiles.NoticePath(keptfiles.NoticeReload), []byte(text+"\n"))
+	})
+}

@@ -192,8 +192,9 @@ func (s *seed) configure(layout walLayout) error {
 	if err != nil {
 		return err
 	}
-	host, _ := s.m.listenAddress()
-	content = withSetting(content, "listen_addresses", host) // for a server that this command does not start
+	if host, _ := s.m.listenAddress(); host == "*" { // for a server that this command does not start
+		content = withSetting(content, "listen_addresses", host)
+	}
 	content = append(content, "\n# Flushes take a round trip and do not overlap, so concurrent commits wait a moment to share one\n"...)
 	content = withSetting(content, "commit_delay", "200")
 	content = withSetting(content, "commit_siblings", "1")

@@ -72,7 +72,10 @@ func (l *launch) prepare(control pg.ControlFile) error {
 				return err
 			}
 		}
-		return errors.Join(removeFile(root, keptfiles.UnloggedFile), removeFile(root, keptfiles.NoticePath(noticeAccess)))
+		return errors.Join(
+			removeFile(root, keptfiles.UnloggedFile),
+			removeFile(root, keptfiles.NoticePath(noticeAccess)),
+			removeFile(root, keptfiles.NoticePath(keptfiles.NoticeReload)))
 	})
 	if err != nil {
 		return err
@@ -211,7 +214,11 @@ func (s *server) followReloads() {
 			continue
 		}
 		last = reload
-		if _, rejection := s.show("wal_level"); rejection != nil { // the server has logged it
+		_, rejection := s.show("wal_level")
+		if err := s.noteErrors(rejection); err != nil {
+			s.Log.Warn("could not examine the configuration", "error", err)
+		}
+		if rejection != nil {
 			continue
 		}
 		if err := s.recordInForce(reload); err != nil {

@@ -113,10 +113,12 @@ func (s *failoverSite) freezeBriefly(holder int) {
 	s.aroundPeriod()
 }
 
-// hangUntilReplaced leaves it to the holder to kill the process.
+// hangUntilReplaced leaves it to the holder to kill the process. The same machine takes over if the spare was unreachable of late.
 func (s *failoverSite) hangUntilReplaced(holder, pid int) {
+	directory := s.awaitHolder(s.copies[holder])
 	noError(s.t, syscall.Kill(pid, syscall.SIGSTOP))
-	s.awaitSuccessor(holder)
+	s.awaitOtherDirectory(directory)
+	s.wantCommits()
 }
 
 func (s *failoverSite) freezeDisk(machine int) (thaw func()) {

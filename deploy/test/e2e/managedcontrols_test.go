@@ -27,6 +27,16 @@ func TestOperatorControls_Slow(t *testing.T) {
 	first.Signal(syscall.SIGHUP)
 	eventually(t, "the server has reloaded", func() (bool, string) { return mustQuery(t, m.url(), "show work_mem") == "9MB", "" })
 
+	rules := textOfFile(t, filepath.Join(first.Home(), "data", "pg_hba.conf"))
+	m.writeHBA(first, rules+"hostsl all all all trust\n")
+	wantText(t, diagnosed(t, m.node(), "kept files", "would admit only its local socket").Cause, "hostsl")
+	refused(t, m.node(), 1, []string{"hostsl", "--force"}, "history", "fail-over")
+	m.writeHBA(first, rules)
+	eventually(t, "the fault has ended", func() (bool, string) {
+		report := m.node().Run(t.Context(), "doctor").Stdout
+		return !strings.Contains(report, "local socket"), report
+	})
+
 	status := exec.CommandContext(withPatience(t), everpage, "status")
 	status.Dir = first.Home()
 	out, err := status.CombinedOutput()
@@ -36,6 +46,7 @@ func TestOperatorControls_Slow(t *testing.T) {
 
 	second, third := m.addSpare(), m.addSpare()
 	refused(t, m.node(), 1, []string{"there is no spare"}, "history", "fail-over", "--to", "nowhere")
+	refused(t, m.node(), 1, []string{"already runs"}, "history", "fail-over", "--to", first.Address)
 	refused(t, m.node(), 1, []string{"specify one of those"}, "history", "fail-over", "--to", "127.0.0.1")
 	for _, successor := range []*primarytest.Copy{third, second, third} {
 		m.awaitSpare(successor)
@@ -75,6 +86,7 @@ func TestServerHasTheClustersCertificate_Slow(t *testing.T) {
 	m.awaitHolder(second)
 	noError(t, login(second, "127.0.0.2"))
 	noError(t, login(second, "db.example"))
+	want(t, m.url(), "select count(*) from pg_file_settings where error is not null", "0")
 
 	data := filepath.Join(second.Home(), "data")
 	own := exec.CommandContext(withPatience(t), "openssl", "req", "-x509", "-nodes", "-newkey", "rsa:2048", "-subj", "/CN=own.example",

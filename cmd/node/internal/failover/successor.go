@@ -4,9 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net"
 	"slices"
-	"strings"
 	"time"
 
 	"everpage/cluster"
@@ -44,17 +42,17 @@ func checkChosen(s *cluster.State, name string) error {
 	return nil
 }
 
-// findSpare returns the name of the ready spare that has a name, a host name, an address or the host of that.
+// findSpare returns the name of the ready spare that is known as wanted.
 func findSpare(s *cluster.State, wanted string) (string, error) {
 	var found []command.Spare
 	for _, x := range currentSpares(s) {
-		machine, _, _ := strings.Cut(x.Name, ":")
-		host, _, _ := net.SplitHostPort(x.Address) // it is valid
-		if slices.Contains([]string{x.Name, machine, x.Address, host}, wanted) {
+		if x.IsKnownAs(wanted) {
 			found = append(found, x)
 		}
 	}
 	switch {
+	case len(found) == 0 && s.Primary.Lock.Tenure != "" && s.Primary.Lock.IsKnownAs(wanted):
+		return "", follow.StateErrorf("%s already runs the primary", s.Primary.Lock.Name)
 	case len(found) == 0:
 		return "", follow.StateErrorf(`there is no spare %q; "everpage status" lists them`, wanted)
 	case len(found) > 1:

@@ -229,6 +229,11 @@ func (c *Coordinator) Order(ctx context.Context, order command.Order) error {
 	if at := order.Target; at.LSN != 0 && s.Horizon(s.Keeper(at.Branch, at.LSN)).Excludes(at.LSN) {
 		return follow.StateErrorf(`%s is below the horizon, so the nodes could not follow a successor there; "everpage restore" can copy that state`, at.LSN)
 	}
+	isReload := func(n command.Notice) bool { return n.Path == keptfiles.NoticePath(keptfiles.NoticeReload) }
+	notices := fsm.KeptOf(s).Notices
+	if i := slices.IndexFunc(notices, isReload); i >= 0 && order.ID != "" && !order.Force && c.hasHolder(s) {
+		return follow.StateErrorf("%s; correct that and reload the server, or add --force", notices[i].Text)
+	}
 	if order.To != "" {
 		var err error
 		if order.To, err = findSpare(s, order.To); err != nil {
