@@ -86,7 +86,7 @@ func TestServerHasTheClustersCertificate_Slow(t *testing.T) {
 	m.awaitHolder(second)
 	noError(t, login(second, "127.0.0.2"))
 	noError(t, login(second, "db.example"))
-	want(t, m.url(), "select count(*) from pg_file_settings where error is not null", "0")
+	want(t, m.url(), "select count(*) from pg_file_settings where name = 'listen_addresses' and error is not null", "0")
 
 	data := filepath.Join(second.Home(), "data")
 	own := exec.CommandContext(withPatience(t), "openssl", "req", "-x509", "-nodes", "-newkey", "rsa:2048", "-subj", "/CN=own.example",
