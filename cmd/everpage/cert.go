@@ -273,7 +273,7 @@ func newCertAuthority(g *globals) *cobra.Command {
 		Long: `Print the trusted certificate authorities in PEM: one, or two during a rotation. With that file as
 sslrootcert, a client verifies the server of "everpage primary" and the SQL endpoint. It holds no
 secret.`,
-		Example: `  everpage cert authority >everpage-ca.crt`,
+		Example: `  everpage cert authority > everpage-ca.crt`,
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			text, err := g.authorities(cmd.Context())

@@ -125,8 +125,8 @@ spare or its own machine continues in a new directory.
 The old directory is deleted. With a recovery target, the database is set back to that point; later
 changes remain readable on the old lineage.
 
-With --suspend, nothing is ordered, and no spare takes over by itself until --cancel. The holder then
-also keeps a server that hangs, and still replaces one that has crashed.
+With --suspend, nothing is ordered, and no spare takes over by itself until --cancel. The holder
+then also keeps a server that hangs, and still replaces one that has crashed.
 
 The order stays in force if this command is interrupted, until it is carried out or canceled.`,
 		Example: `  everpage history fail-over

@@ -36,7 +36,7 @@ func TestChecksFollowTheStateOfTheCopy(t *testing.T) {
 		want("as a spare without nodes", no, no, yes)
 
 		server := &fakeServer{}
-		m.holding.Store(&holding{lock: &lock{last: lockState{validUntil: time.Now().Add(time.Second)}}, server: server})
+		m.holding.Store(&holding{lock: &lock{last: lockState{validUntil: time.Now().Add(time.Second)}}, server: server, health: &health{}})
 		want("while the server starts", no, no, yes)
 		server.isOpen = true
 		want("as the holder", yes, yes, yes)

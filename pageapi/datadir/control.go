@@ -76,7 +76,7 @@ func (b *builder) control(context.Context) error {
 	if c.Copy.NextXID.XID() < pg.FirstNormalXID {
 		return fmt.Errorf("invalid next transaction ID %d at %s: a server cannot start with it", c.Copy.NextXID, b.o.At)
 	}
-	from, data := switchTo(&c, tail)
+	from, data := switchTo(&c, tail, b.o.WAL != nil && len(b.c.TwoPhase) > 0)
 	content, err := c.Encode()
 	if err != nil {
 		return err

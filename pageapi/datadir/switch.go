@@ -21,25 +21,57 @@ func checkTail(w *wal.Tail, at pg.LSN, segment uint64) error {
 const (
 	walLongHeaderBit = 2   // XLP_LONG_HEADER
 	walMainDataShort = 255 // XLR_BLOCK_ID_DATA_SHORT
+
+	xlogCheckpointShutdown = 0x00
+	xlogEndOfRecovery      = 0x90
 )
 
 // switchTo makes the WAL in which c's timeline leaves its parent at w.End, up to a shutdown checkpoint (XLogInitNewTimeline,
 // CreateCheckPoint). It begins with the segment that starts at from. c gets the checkpoint's place.
-func switchTo(c *pg.ControlFile, w wal.Tail) (from pg.LSN, data []byte) {
-	const room = 512 // for a page header and the checkpoint, so that data is copied once
+//
+// With prepared transactions, the switch is a record of its own, as after a promotion. A hot standby reads their records when it
+// replays a shutdown checkpoint, from the timeline of the record before that. It need not have the parent's last segment.
+func switchTo(c *pg.ControlFile, w wal.Tail, hasPrepared bool) (from pg.LSN, data []byte) {
+	const room = 512 // for a page header and the records, so that data is copied once
 	from, data = w.End-pg.LSN(len(w.Data)), append(make([]byte, 0, len(w.Data)+room), w.Data...)
-	c.CheckPoint = wal.SegmentSize(c.WALSegmentSize).SkipHeader(w.End)
+	size := wal.SegmentSize(c.WALSegmentSize)
+	previous := w.Last
+	if hasPrepared {
+		data = appendRecord(data, from, c, record(xlogEndOfRecovery, previous, endOfRecovery(c)))
+		data = append(data, make([]byte, -len(data)&7)...) // MAXALIGN
+		previous = size.SkipHeader(w.End)
+		c.Copy.PrevTimeline = c.Copy.Timeline
+	}
+	c.CheckPoint = size.SkipHeader(from + pg.LSN(len(data)))
 	c.Copy.Redo = c.CheckPoint
-	for rest := checkPointRecord(c, w.Last); len(rest) > 0; {
+	return from, appendRecord(data, from, c, record(xlogCheckpointShutdown, previous, c.Copy.Encode(c.Major)))
+}
+
+// appendRecord adds a record to the WAL that begins at from.
+func appendRecord(data []byte, from pg.LSN, c *pg.ControlFile, whole []byte) []byte {
+	for rest := whole; len(rest) > 0; {
 		at := from + pg.LSN(len(data))
 		if at%pg.BlockSize == 0 {
-			data = appendPageHeader(data, c, at, at > w.End, len(rest))
+			data = appendPageHeader(data, c, at, len(rest) < len(whole), len(rest))
 			at = from + pg.LSN(len(data))
 		}
 		n := min(len(rest), int(pg.BlockSize-at%pg.BlockSize))
 		data, rest = append(data, rest[:n]...), rest[n:]
 	}
-	return from, data
+	return data
+}
+
+// endOfRecovery returns an xl_end_of_recovery.
+func endOfRecovery(c *pg.ControlFile) []byte {
+	const postgresEpoch = 946_684_800 // in Unix time
+	le := binary.LittleEndian
+	body := le.AppendUint64(nil, uint64(c.Time-postgresEpoch)*1_000_000)
+	body = le.AppendUint32(body, c.Copy.Timeline)
+	body = le.AppendUint32(body, c.Copy.PrevTimeline)
+	if c.Major >= 17 {
+		body = le.AppendUint64(body, uint64(c.WALLevel)) // with its padding
+	}
+	return body
 }
 
 // appendPageHeader begins a page (AdvanceXLInsertBuffer). rest counts the bytes that are left of a record that an earlier page began with.
@@ -64,16 +96,15 @@ func appendPageHeader(b []byte, c *pg.ControlFile, at pg.LSN, continues bool, re
 	return append(b, h...)
 }
 
-// checkPointRecord is a shutdown checkpoint: xl_xid, xl_info and xl_rmid are all 0.
-func checkPointRecord(c *pg.ControlFile, previous pg.LSN) []byte {
+// record returns one of the resource manager XLOG, whose ID is 0.
+func record(info uint8, previous pg.LSN, body []byte) []byte {
 	le := binary.LittleEndian
-	size := c.Major.CheckPointSize()
-	r := make([]byte, wal.RecordHeaderSize+2+size)
+	r := make([]byte, wal.RecordHeaderSize, wal.RecordHeaderSize+2+len(body))
+	r = append(r, walMainDataShort, uint8(len(body)))
+	r = append(r, body...)
 	le.PutUint32(r[0:], uint32(len(r)))
 	le.PutUint64(r[8:], uint64(previous))
-	r[wal.RecordHeaderSize] = walMainDataShort
-	r[wal.RecordHeaderSize+1] = uint8(size)
-	copy(r[wal.RecordHeaderSize+2:], c.Copy.Encode(c.Major))
+	r[16] = info
 	crc := crc32.Checksum(r[wal.RecordHeaderSize:], castagnoli)
 	crc = crc32.Update(crc, castagnoli, r[:wal.RecordHeaderSize-4])
 	le.PutUint32(r[wal.RecordHeaderSize-4:], crc)

@@ -243,10 +243,10 @@ func (u *tour) histories() {
 	u.run("history hand-over", "next clean shutdown")
 	u.run("history fail-over --cancel", "no failover is ordered")
 	u.run("history hand-over --cancel", "will not take over")
-	u.run("history resume", "wait for no other machine")
 	u.run("cert token db", "")
 	u.run("cert authority", "BEGIN CERTIFICATE")
-	u.ran = append(u.ran, "primary") // in TestPrimaryFailsOver
+	u.ran = append(u.ran, "primary")        // in TestPrimaryFailsOver
+	u.ran = append(u.ran, "history resume") // in TestRecoveryWithoutASpare_Slow
 	u.run("detach", "dropped slot")
 	want(u.t, u.vars["primary"], "select count(*) from pg_replication_slots where slot_name like '%node1'", "0")
 }

@@ -306,3 +306,37 @@ func (m *managed) awaitCaptured(name string) {
 		return err == nil && slices.ContainsFunc(state.Cluster.Files, isIt), fmt.Sprint(err)
 	})
 }
+
+// Archive recovery restores the segment of a switch only from the new timeline, although a transaction was prepared in it on the old.
+func TestArchiveRecoversAPreparedTransactionAcrossAFailover_Slow(t *testing.T) {
+	t.Parallel()
+	for _, major := range []int{15, 18} {
+		m := newManaged(t, 1)
+		m.useMajor(major)
+		c := m.create()
+		archive := sharedDirectory(t)
+		m.restartWith(c, "max_prepared_transactions = 2", "archive_mode = on", "archive_command = 'cp %p "+archive+"/%f'")
+		dir := filepath.Join(sharedDirectory(t), "backup")
+		m.must("checkpoint")
+		m.awaitReadable()
+		m.node().Must(t, "restore", dir, "--standby", "--quiet")
+		noError(t, os.Rename(filepath.Join(dir, "standby.signal"), filepath.Join(dir, "recovery.signal")))
+
+		m.must("select pg_switch_wal()", "begin", "insert into acks values (1)", "prepare transaction 'across'")
+		directory := m.awaitHolder(c)
+		m.killProcess(c, "checkpointer")
+		m.awaitOtherDirectory(directory)
+		m.must("commit prepared 'across'")
+		last := mustQuery(t, m.url(), "select pg_walfile_name(pg_switch_wal())")
+		m.awaitValue("select last_archived_wal >= '"+last+"' from pg_stat_archiver", "t")
+
+		trustLoopback(t, dir)
+		restored, err := pgtest.Open(t.Context(), dir, pgtest.Config{Major: major, Dir: dir + ".server", Settings: map[string]string{
+			"restore_command": "cp " + archive + "/%f %p", "max_prepared_transactions": "2", "archive_mode": "off",
+		}})
+		noError(t, err)
+		pgtest.CloseWith(t, restored)
+		noError(t, restored.WaitTrue(withPatience(t), "select not pg_is_in_recovery()"))
+		want(t, restored.URI("postgres"), "select count(*) from acks", "1")
+	}
+}
