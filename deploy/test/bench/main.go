@@ -89,7 +89,7 @@ var parts = []part{
 	{name: "clones", title: "Clones", run: (*bench).clones},
 	{name: "mounts", title: "Primaries and replicas on mounts", run: (*bench).mounts},
 	{name: "replica", title: "A small replica", run: (*bench).replica},
-	{name: "primary", title: "A primary on a small disk", run: (*bench).smallPrimary},
+	{name: "primary", title: "A primary on a small disk", run: (*bench).day},
 	{name: "flush", title: "Commits of a primary on the nodes", run: (*bench).flush},
 	{name: "slots", title: "Logical slots of a primary on the nodes", run: (*bench).slots},
 	{name: "failover", title: "Failover", run: (*bench).failover},
@@ -164,7 +164,7 @@ func run(ctx context.Context) (err error) {
 	pageOnly := flag.Bool("page-only", false, "generate -page without measuring")
 	onlyStep := flag.String("step", "", "`name` of the only step to measure: asynchronous, synchronous, reload or readable in the part latency; "+
 		"rest, ingest, latest, kill, cold, echo or heavy in the part pages; "+
-		"6 or 12 (nodes) in the part spread; loopback or delay in the part flush")
+		"6 or 12 (nodes) in the part spread; loopback or delay in the part flush; small, large or one (node, at the large size) in the part primary")
 	mount := mountFlags()
 	pagesNodes := flag.String("pages-nodes", "1,3,6,12", "comma-separated `sizes` of the clusters in the part pages")
 	flag.Parse()

@@ -52,5 +52,10 @@ func (c memoryCap) add(pid int) error {
 	return nil
 }
 
+// enter returns a wrapper that runs a command in the group.
+func (c memoryCap) enter() []string {
+	return []string{"sh", "-c", `echo $$ >"$0" && exec "$@"`, filepath.Join(string(c), "cgroup.procs")}
+}
+
 // remove requires that its processes have ended.
 func (c memoryCap) remove() error { return os.Remove(string(c)) }
