@@ -2,6 +2,7 @@ package overlay
 
 import (
 	"bytes"
+	"slices"
 
 	"everpage/wal/pg"
 )
@@ -13,32 +14,69 @@ import (
 type KernelCache interface {
 	// Peek copies a range of a file if all of it is cached, and reports whether it was. It waits for no I/O.
 	Peek(f *File, dst []byte, offset int64) (bool, error)
+	// DropsEarly reports whether the kernel may drop a page whose write is still on its way.
+	DropsEarly() bool
 }
 
-// mayBePending reports whether the kernel may have a later version of one half of a local page. A half that it has not
-// cached is not dirty; if that was written back after the page was read, the page is no longer a victim.
-func (f *File) mayBePending(block pg.BlockNumber, page pg.Page, half int) bool {
+// currency says whether one half of a local page is the last that the server has written.
+type currency int
+
+const (
+	current currency = iota
+	outdated
+	unknown // a kernel that drops pages early has not cached it
+)
+
+func (f *File) currencyOf(block pg.BlockNumber, page pg.Page, half int) currency {
 	if f.dir.o.Cache == nil || !f.dir.Disposable() {
-		return false
+		return current
 	}
 	start, end := half*halfPage, (half+1)*halfPage
 	cached := make([]byte, pg.BlockSize)
 	isCached, err := f.dir.o.Cache.Peek(f, cached[start:end], int64(block)*pg.BlockSize+int64(start))
-	if err != nil || !isCached {
-		return err != nil
+	if err != nil {
+		return outdated
+	}
+	if !isCached && f.dir.o.Cache.DropsEarly() {
+		return unknown
+	}
+	if !isCached { // if it was written back after the page was read, that is no longer a victim
+		return current
 	}
 	if page.Valid() { // an earlier eviction may have given up its free space
 		copy(cached[page.Lower():page.Upper()], page[page.Lower():page.Upper()])
 	}
-	return !bytes.Equal(cached[start:end], page[start:end])
+	if !bytes.Equal(cached[start:end], page[start:end]) {
+		return outdated
+	}
+	return current
 }
 
-// hasCurrentHeader reports whether pd_lower and pd_upper of a local page are valid for both of its halves.
-func (f *File) hasCurrentHeader(block pg.BlockNumber, page pg.Page) bool {
-	return !f.mayBePending(block, page, 0)
+// freeSpaceEnd returns the offset up to which the free space of a local page may be given up. A later header replaces the first
+// half, but the second may already have tuples that the present one takes for free space.
+func (f *File) freeSpaceEnd(block pg.BlockNumber, page pg.Page) int {
+	header := f.currencyOf(block, page, 0)
+	if header == current || (header == unknown && f.hasValidChecksum(block, page)) {
+		return int(page.Upper())
+	}
+	return min(int(page.Upper()), halfPage)
 }
 
-// isWhole reports whether a local page is one that the server has written.
-func (f *File) isWhole(block pg.BlockNumber, page pg.Page) bool {
-	return f.hasCurrentHeader(block, page) && !f.mayBePending(block, page, 1)
+func (f *File) hasValidChecksum(block pg.BlockNumber, page pg.Page) bool {
+	return page.StoredChecksum() == pg.Checksum(page, f.seg.first()+block)
+}
+
+// isWhole reports whether a local page is one that the server has written. If the kernel's cache cannot tell, a valid checksum
+// does, or a checkpoint, which waits for all writes.
+func (c *comparison) isWhole(block pg.BlockNumber, page pg.Page) bool {
+	f := c.file
+	halves := []currency{f.currencyOf(block, page, 0), f.currencyOf(block, page, 1)}
+	key := pg.PageKey{RelFork: f.seg.RelFork, Block: f.seg.first() + block}
+	switch {
+	case slices.Contains(halves, outdated):
+		return false
+	case !slices.Contains(halves, unknown), f.hasValidChecksum(block, page):
+		return true
+	}
+	return f.dir.mismatches.outlastsCheckpoint(key, page, c.base, c.server.redo)
 }

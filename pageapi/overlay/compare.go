@@ -105,15 +105,15 @@ func (c *comparison) reduceAll(blocks []pg.BlockNumber) error {
 // reduce returns what is stored in place of a page, which it may overwrite. ok is false if the page stays local.
 func (c *comparison) reduce(block pg.BlockNumber, page, remote pg.Page) (diff difference, ok bool) {
 	verdict := c.check(block, page, remote)
-	if (verdict == pageMismatched || verdict == pageCorrupt) && c.file.isWhole(block, page) {
+	if (verdict == pageMismatched || verdict == pageCorrupt) && c.isWhole(block, page) {
 		c.file.recordMismatch(block, page.LSN(), remote.LSN(), verdict == pageCorrupt)
 	}
 	if verdict != pageAgrees && verdict != pageExempt {
 		return difference{}, false
 	}
 	// A tool that writes a backup to the directory may verify each byte afterwards, but a server does not.
-	if verdict == pageAgrees && c.server.running && differsInFreeSpace(page, remote) && c.file.hasCurrentHeader(block, page) {
-		adoptFreeSpace(page, remote)
+	if verdict == pageAgrees && c.server.running && differsInFreeSpace(page, remote) {
+		adoptFreeSpace(page, remote, c.file.freeSpaceEnd(block, page))
 	}
 	if c.server.standby && c.file.dir.o.DropHints && addsOnlyHints(page, remote) {
 		copy(page, remote)

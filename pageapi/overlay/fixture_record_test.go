@@ -114,7 +114,7 @@ func (r *fixtureRecorder) stage() fixtureStage {
 		if redo.ComparePages(key, remote, page, new(redo.CheckScratch)) == redo.PagesDiffer {
 			r.t.Fatalf("%s differs from the server's page", key)
 		}
-		adoptFreeSpace(page, remote)
+		adoptFreeSpace(page, remote, int(page.Upper()))
 		methods[redo.MethodOf(page)]++
 		for _, version := range []int{evictionFormat, columnsFormat} {
 			diff, ok := differenceOf(pg.BlockNumber(len(differences)), page, remote, version)

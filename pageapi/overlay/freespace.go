@@ -14,16 +14,16 @@ func differsInFreeSpace(page, remote pg.Page) bool {
 	return page.Valid() && !bytes.Equal(page[page.Lower():page.Upper()], remote[page.Lower():page.Upper()])
 }
 
-// adoptFreeSpace replaces the bytes between pd_lower and pd_upper by the nodes', where that shrinks the difference. After
+// adoptFreeSpace replaces the bytes from pd_lower up to an offset by the nodes', where that shrinks the difference. After
 // a vacuum they are remains of old tuples, which page images omit. The two pages must agree in all that WAL defines.
 //
 // The kernel may still cache one half of the old page, and read the other half anew. So each half keeps its contribution
 // to the checksum, and any mix of old and new halves is valid.
-func adoptFreeSpace(page, remote pg.Page) {
+func adoptFreeSpace(page, remote pg.Page, upper int) {
 	if page.LSN() != remote.LSN() || page.Lower() != remote.Lower() || page.Upper() != remote.Upper() || !page.Valid() {
 		return
 	}
-	lower, upper := int(page.Lower()), int(page.Upper())
+	lower := min(int(page.Lower()), upper)
 	if page.StoredChecksum() == 0 { // no checksum has this value
 		copy(page[lower:upper], remote[lower:upper])
 		return

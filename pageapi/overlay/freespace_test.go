@@ -30,7 +30,7 @@ func TestAnyMixOfHalvesKeepsTheChecksum(t *testing.T) {
 			page := slices.Clone(generations[i])
 			remote := slices.Clone(first)
 			scramble(remote[lower:upper])
-			adoptFreeSpace(page, remote)
+			adoptFreeSpace(page, remote, int(page.Upper()))
 			if !bytes.Equal(page[:lower], first[:lower]) || !bytes.Equal(page[upper:], first[upper:]) {
 				t.Fatalf("bytes outside of %d to %d have changed", lower, upper)
 			}
