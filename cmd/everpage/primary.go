@@ -131,6 +131,7 @@ func (p *primaryCommand) check(dir string, options []string) (err error) {
 	advertised, _, _ := net.SplitHostPort(c.Address) // it is valid
 	own, _ := os.Hostname()                          // an empty one is omitted
 	c.HostNames = append(c.HostNames, advertised, own, "localhost")
+	c.Memory = primaryMemory
 	if cmp.Or(os.Getenv("LC_ALL"), os.Getenv("LC_CTYPE"), os.Getenv("LANG")) == "" { // with C, upper() and ILIKE would know only ASCII
 		c.Locale = "C.UTF-8"
 	}

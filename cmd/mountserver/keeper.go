@@ -69,9 +69,24 @@ func newKeeper(o Options, disk *walDisk) (*keeper, error) {
 // CurrentLink is the name beside a mount point by which its server knows it.
 const CurrentLink = "data"
 
+func (k *keeper) dataDirectory() string {
+	return filepath.Join(filepath.Dir(k.Mountpoint), CurrentLink)
+}
+
 func (k *keeper) findLogs() {
-	at := filepath.Join(filepath.Dir(k.Mountpoint), CurrentLink)
-	k.layout.Store(new(k.layout.Load().WithLogsOf(keptfiles.FS(k.files), at)))
+	k.layout.Store(new(k.layout.Load().WithLogsOf(keptfiles.FS(k.files), k.dataDirectory())))
+}
+
+// protectCopies turns page images on once the access rules may admit a standby. The reload that applies those also reads that.
+func (k *keeper) protectCopies() error {
+	files := keptfiles.FS(k.files)
+	if !k.isLive.Load() || !keptfiles.HasImagesOff(files) || !keptfiles.MayAdmitStandbys(files, k.dataDirectory()) {
+		return nil
+	}
+	k.Log.Info("turning full_page_writes on with the next reload, because pg_hba.conf may admit a standby")
+	defer signal(k.due)
+	defer k.mark(keptfiles.Configuration)
+	return keptfiles.TurnImagesOn(k.files)
 }
 
 // Keeps implements fusefs.Keeper.
@@ -104,10 +119,13 @@ func (k *keeper) Keep(ctx context.Context, paths ...string) error {
 	if len(parts) == 0 {
 		return nil
 	}
-	k.mark(parts...)
 	if slices.Contains(parts, keptfiles.Configuration) {
 		k.findLogs()
+		if err := k.protectCopies(); err != nil {
+			return err
+		}
 	}
+	k.mark(parts...)
 	if !k.isLive.Load() {
 		return nil
 	}
@@ -333,6 +351,9 @@ func (k *keeper) checkRoom(p string, bytes int64, files int) error {
 func (k *keeper) Reading(p string, pid uint32) {
 	if p != "postgresql.conf" {
 		return
+	}
+	if err := k.protectCopies(); err != nil { // the writer of a rule may not have closed its file
+		k.Log.Error("could not turn full_page_writes on", "error", err)
 	}
 	lockFile, _ := overlay.ReadPIDFile(k.Overlay) // no server may be running
 	if postmaster, _, _ := strings.Cut(string(lockFile), "\n"); postmaster == strconv.Itoa(int(pid)) {

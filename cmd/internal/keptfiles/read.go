@@ -25,6 +25,9 @@ type rootFS struct{ *os.Root }
 
 // Open implements fs.FS. It does not wait for a pipe that has replaced a file.
 func (r rootFS) Open(name string) (fs.File, error) {
+	if name == "" { // as from Below
+		return nil, fs.ErrInvalid
+	}
 	return r.OpenFile(name, os.O_RDONLY|syscall.O_NONBLOCK, 0)
 }
 

@@ -1,6 +1,7 @@
 package keptfiles
 
 import (
+	"errors"
 	"io/fs"
 	"path"
 	"path/filepath"
@@ -15,6 +16,8 @@ import (
 type Settings struct {
 	Files  map[string][]byte // the content of each that exists, by path
 	Values map[string]string
+	// Incomplete says that they include a file which is elsewhere, or cannot be read.
+	Incomplete bool
 }
 
 // ReadSettings follows postgresql.conf and postgresql.auto.conf through their includes, as far as those are below a data
@@ -37,6 +40,7 @@ func (r *settingsReader) read(file string) {
 		return
 	}
 	info, err := fs.Stat(r.dir, file)
+	r.note(err)
 	if err != nil || !info.Mode().IsRegular() || info.Size() > MaxBytes { // the server says what is wrong with it
 		return
 	}
@@ -58,8 +62,15 @@ func (r *settingsReader) read(file string) {
 	}
 }
 
+func (r *settingsReader) note(err error) {
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		r.Incomplete = true
+	}
+}
+
 func (r *settingsReader) readDir(dir string) {
-	entries, _ := fs.ReadDir(r.dir, dir) // the server says what is wrong with it
+	entries, err := fs.ReadDir(r.dir, dir)
+	r.note(err)
 	for _, e := range entries {
 		if path.Ext(e.Name()) == ".conf" && !strings.HasPrefix(e.Name(), ".") {
 			r.read(path.Join(dir, e.Name()))

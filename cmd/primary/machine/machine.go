@@ -60,9 +60,11 @@ type Config struct {
 	Address   string   // that is advertised
 	HostNames []string // by which clients may know the database
 	Account   clone.Account
-	Bin       string   // of PostgreSQL; empty: wherever it is installed
-	Locale    string   // of a new database; empty: that of the environment
-	Options   []string // of postgres; see CheckOptions
+	Bin       string // of PostgreSQL; empty: wherever it is installed
+	// Memory returns the bytes that the server and its mount may use now.
+	Memory  func() int64
+	Locale  string   // of a new database; empty: that of the environment
+	Options []string // of postgres; see CheckOptions
 
 	PasswordFile string // of the superuser of a new database; empty: one is generated
 

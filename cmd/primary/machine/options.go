@@ -46,7 +46,7 @@ var forced = []string{
 
 // shortOptions are those options of postgres that take a value, with the setting that matters here.
 var shortOptions = map[byte]string{
-	'D': "data_directory", 'h': "listen_addresses", 'p': "port", 'c': "", 'B': "", 'd': "", 'f': "", 'k': "", 'N': "", 'r': "", 'S': "", 't': "", 'W': "",
+	'D': "data_directory", 'h': "listen_addresses", 'p': "port", 'c': "", 'B': "shared_buffers", 'd': "", 'f': "", 'k': "", 'N': "", 'r': "", 'S': "", 't': "", 'W': "",
 }
 
 // parseOptions returns the settings that some options of postgres name.

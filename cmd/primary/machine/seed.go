@@ -11,12 +11,14 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"time"
 
 	"everpage/cmd/attachwait"
 	"everpage/cmd/clone"
 	"everpage/cmd/inquiry"
+	"everpage/cmd/internal/keptfiles"
 	"everpage/cmd/internal/session"
 	"everpage/cmd/mountserver"
 	"everpage/cmd/primary"
@@ -39,10 +41,11 @@ const (
 	seedLocal = "local postgres postgres trust\n" // only the account can enter the directory of its socket
 
 	// firstHBA takes the type of the connections from other machines.
-	firstHBA = `# TYPE  DATABASE         USER  ADDRESS   METHOD
-local   all              all             peer
-host    all,replication  all   samehost  scram-sha-256
-%-7s all,replication  all   all       scram-sha-256
+	firstHBA = `# A line for the database "replication" admits standbys and pg_basebackup, and turns full_page_writes on.
+# TYPE  DATABASE  USER  ADDRESS   METHOD
+local   all       all             peer
+host    all       all   samehost  scram-sha-256
+%-7s all       all   all       scram-sha-256
 `
 	// The mount logs in as postgres, to report the configuration and the sort order. Another account needs these for that.
 	accountHBA   = "local   all          postgres       peer map=server\n"
@@ -69,7 +72,23 @@ func (m *Machine) admitClients(ctx context.Context, pages *pageapi.Client, root 
 			return err
 		}
 	}
-	return replaceFile(root, "pg_hba.conf", []byte(rules))
+	if err := replaceFile(root, "pg_hba.conf", []byte(rules)); err != nil {
+		return err
+	}
+	return turnImagesOff(root)
+}
+
+// turnImagesOff requires that the rules of the seed, which admit replication, are gone.
+func turnImagesOff(root *os.Root) error {
+	settings, err := root.ReadFile("postgresql.conf")
+	if err != nil {
+		return err
+	}
+	if err := replaceFile(root, keptfiles.ImagesFile, []byte(keptfiles.ImagesOff)); err != nil {
+		return err
+	}
+	include := pg.SettingLine("include_if_exists", keptfiles.ImagesFile)
+	return replaceFile(root, "postgresql.conf", slices.Concat([]byte(include), settings))
 }
 
 // walLayout is how a new database writes its WAL, in bytes.

@@ -27,6 +27,7 @@ type launch struct {
 	bin       string
 	dir       string
 	arguments []string
+	computed  []string // the settings among them that the user may replace
 }
 
 // show returns the value of a setting, or PostgreSQL's message if it rejects the settings.

@@ -80,10 +80,19 @@ func (l *launch) prepare(control pg.ControlFile) error {
 	if err != nil {
 		return err
 	}
+	if err := l.dropInitdbBuffers(control.Major); err != nil {
+		return err
+	}
+	if err := l.protectCopies(); err != nil {
+		return err
+	}
 	if err := l.recordInForce(time.Now()); err != nil {
 		return err
 	}
 	if err := l.fitWAL(control.WALSegmentSize); err != nil {
+		return err
+	}
+	if err := l.compute(); err != nil {
 		return err
 	}
 	if err := l.forgetUnarchived(wal.SegmentSize(control.WALSegmentSize)); err != nil {
@@ -224,6 +233,7 @@ func (s *server) followReloads() {
 		if err := s.recordInForce(reload); err != nil {
 			s.Log.Warn("could not record the settings that are in force", "error", err)
 		}
+		s.warnOfOverridden()
 		if s.access == localOnly {
 			s.endRestriction()
 		}

@@ -26,6 +26,14 @@ func (m *managed) turnImagesOff() {
 	})
 }
 
+const standbyRule = "host replication all all scram-sha-256"
+
+// admitStandbys adds a rule, and reloads.
+func (m *managed) admitStandbys() {
+	m.must(`copy (select) to program 'cat >/dev/null; echo "`+standbyRule+`" >>pg_hba.conf'`, "select pg_reload_conf()")
+	m.awaitValue(showImages, "on")
+}
+
 func (m *managed) awaitReadable() {
 	m.must("select lo_create(0)")
 	waitReadable(m.t, m.node(), parseLSN(m.t, mustQuery(m.t, m.url(), "select pg_current_wal_flush_lsn()")))
@@ -42,7 +50,7 @@ func TestHistoryWithoutPageImages_Slow(t *testing.T) {
 	m := newManaged(t, 1)
 	c := m.create()
 	n := m.node()
-	m.turnImagesOff()
+	want(t, m.url(), showImages, "off")
 	m.must("create table accounts (id int primary key, balance int)", "insert into accounts select i, 1 from generate_series(1, 20000) i",
 		"checkpoint", "select count(*) from accounts", "update accounts set balance = 2 where id % 2 = 0", "vacuum accounts", "checkpoint")
 	const before, after = "20000 30000", "20000 29850"
@@ -84,6 +92,7 @@ func TestStandbysNeedPageImages_Slow(t *testing.T) {
 	m := newManaged(t, 1)
 	c := m.create()
 	n := m.node()
+	m.admitStandbys()
 	m.turnImagesOff()
 	m.awaitReadable()
 	n.Must(t, "backup", "now")

@@ -158,6 +158,8 @@ func (m *managed) startConsumer(clients *ledger.Clients) *sightings {
 // startStandby runs a stock server on a plain directory, which streams from whichever copy is the holder.
 func (m *managed) startStandby(major int, restoreCommand string) *pgtest.Server {
 	t := m.t
+	m.admitStandbys()
+	m.must("checkpoint")
 	m.awaitReadable()
 	dir := filepath.Join(sharedDirectory(t), "standby")
 	m.node().Must(t, "restore", dir, "--standby", "--quiet")
