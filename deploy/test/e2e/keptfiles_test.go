@@ -317,7 +317,7 @@ func TestArchiveRecoversAPreparedTransactionAcrossAFailover_Slow(t *testing.T) {
 		archive := sharedDirectory(t)
 		m.restartWith(c, "max_prepared_transactions = 2", "archive_mode = on", "archive_command = 'cp %p "+archive+"/%f'")
 		dir := filepath.Join(sharedDirectory(t), "backup")
-		m.must("checkpoint")
+		m.must("checkpoint", "checkpoint") // only the first one logs that page images are on
 		m.awaitReadable()
 		m.node().Must(t, "restore", dir, "--standby", "--quiet")
 		noError(t, os.Rename(filepath.Join(dir, "standby.signal"), filepath.Join(dir, "recovery.signal")))
