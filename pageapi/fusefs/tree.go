@@ -24,6 +24,8 @@ const forever = 1 << 20 * time.Second
 // tree answers the kernel for one mount point. It has a node for each inode that the kernel knows, and for no other: a
 // directory with many relations costs nothing until they are used.
 type tree struct {
+	recent recentSegments
+
 	fuse.RawFileSystem // answers all else with "not implemented", which the kernel remembers
 
 	fs         *FS

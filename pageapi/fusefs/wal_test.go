@@ -5,6 +5,7 @@ package fusefs
 import (
 	"context"
 	"errors"
+	"fmt"
 	"log/slog"
 	"os"
 	"path/filepath"
@@ -88,5 +89,36 @@ func TestEveryFdatasyncOfASegmentIsAFlush(t *testing.T) {
 	must(t, unix.Fdatasync(segment))
 	if n := disk.flushes.Load(); n != 2 {
 		t.Errorf("got %d flushes, want 2", n)
+	}
+}
+
+// earlierWAL has every segment.
+type earlierWAL struct {
+	countedWAL
+	reads atomic.Int64
+}
+
+func (*earlierWAL) EarlierSize(name string) int64 { return int64(len(name)) }
+
+func (w *earlierWAL) ReadEarlier(_ context.Context, name string) ([]byte, error) {
+	w.reads.Add(1)
+	return []byte(name), nil
+}
+
+func TestEarlierSegmentIsFetchedOnceForManyOpens(t *testing.T) {
+	disk := new(earlierWAL)
+	dir := mountWAL(t, disk)
+	const segments = 3 * maxRecent
+	for number := range segments {
+		name := fmt.Sprintf("0000000100000000%08X", number)
+		for range 5 {
+			content, err := os.ReadFile(filepath.Join(dir, name))
+			if err != nil || string(content) != name {
+				t.Fatalf("%s: got %q and %v", name, content, err)
+			}
+		}
+	}
+	if reads := disk.reads.Load(); reads != segments {
+		t.Errorf("%d segments were fetched %d times", segments, reads)
 	}
 }
