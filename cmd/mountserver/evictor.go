@@ -181,12 +181,12 @@ func (e *evictor) move(ctx context.Context, to step) error {
 	return nil
 }
 
-// conclude returns the result of a pass, and tells a primary's throttle whether eviction works.
+// conclude returns the result of a pass, and tells the budget whether eviction works.
 func (e *evictor) conclude(s situation, moveErr, sweepErr error) (outcome, error) {
 	s.stuck = e.isStranded(moveErr)
 	result := s.outcome()
 	if e.failing.note(result == stalled || result == stranded) >= longestPageDelay {
-		e.budget.throttle.suspend()
+		e.budget.tolerate((*occupancy).suspend)
 	}
 	switch result {
 	case stranded:
@@ -198,7 +198,7 @@ func (e *evictor) conclude(s situation, moveErr, sweepErr error) (outcome, error
 		e.unevictable = s.remaining()
 	}
 	if s.covered || s.freed > 0 {
-		e.budget.throttle.resume(e.unevictable)
+		e.budget.tolerate(func(o *occupancy) { o.resume(e.unevictable) })
 	}
 	return result, e.checkLimit()
 }
@@ -221,7 +221,7 @@ func (e *evictor) delayOf(result outcome, err error) pageapi.EvictionDelay {
 		return pageapi.BehindDisk
 	case errors.Is(err, errRemovalPending):
 		return pageapi.BehindUnevictable
-	case result == stalled, e.budget.throttle.isSuspended():
+	case result == stalled, e.budget.occupancy().suspended:
 		return pageapi.BehindNodes
 	case e.unevictable > e.budget.share(tightAbove):
 		return pageapi.BehindUnevictable

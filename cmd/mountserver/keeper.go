@@ -9,7 +9,6 @@ import (
 	"path"
 	"path/filepath"
 	"slices"
-	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -18,7 +17,6 @@ import (
 	"everpage/cluster/command"
 	"everpage/cmd/internal/keptfiles"
 	"everpage/cmd/internal/shutdownfiles"
-	"everpage/pageapi/overlay"
 	"everpage/wal/pg"
 	"everpage/wal/retry"
 )
@@ -45,7 +43,9 @@ type keeper struct {
 	layout atomic.Pointer[keptfiles.Layout]
 	// isLive is set once the nodes follow the directory. Until then its changes concern no successor.
 	isLive atomic.Bool
-	due    chan struct{} // a part was marked, and nobody waits for it
+	// imagesPending is set from when page images are turned on until a reload is known to have applied that.
+	imagesPending atomic.Bool
+	due           chan struct{} // a part was marked, and nobody waits for it
 
 	marking sync.Mutex
 	marked  map[keptfiles.Part]bool // guarded by marking
@@ -75,18 +75,6 @@ func (k *keeper) dataDirectory() string {
 
 func (k *keeper) findLogs() {
 	k.layout.Store(new(k.layout.Load().WithLogsOf(keptfiles.FS(k.files), k.dataDirectory())))
-}
-
-// protectCopies turns page images on once the access rules may admit a standby. The reload that applies those also reads that.
-func (k *keeper) protectCopies() error {
-	files := keptfiles.FS(k.files)
-	if !k.isLive.Load() || !keptfiles.HasImagesOff(files) || !keptfiles.MayAdmitStandbys(files, k.dataDirectory()) {
-		return nil
-	}
-	k.Log.Info("turning full_page_writes on with the next reload, because pg_hba.conf may admit a standby")
-	defer signal(k.due)
-	defer k.mark(keptfiles.Configuration)
-	return keptfiles.TurnImagesOn(k.files)
 }
 
 // Keeps implements fusefs.Keeper.
@@ -345,27 +333,4 @@ func (k *keeper) checkRoom(p string, bytes int64, files int) error {
 			keptfiles.MaxFiles, pg.PrettySize(keptfiles.MaxBytes))
 	}
 	return nil
-}
-
-// Reading implements fusefs.Keeper. It records when the postmaster reloads its settings.
-func (k *keeper) Reading(p string, pid uint32) {
-	if p != "postgresql.conf" {
-		return
-	}
-	if err := k.protectCopies(); err != nil { // the writer of a rule may not have closed its file
-		k.Log.Error("could not turn full_page_writes on", "error", err)
-	}
-	lockFile, _ := overlay.ReadPIDFile(k.Overlay) // no server may be running
-	if postmaster, _, _ := strings.Cut(string(lockFile), "\n"); postmaster == strconv.Itoa(int(pid)) {
-		_ = os.WriteFile(k.Mountpoint+reloadedSuffix, []byte("\n"), 0o600) // then earlier settings count as in force
-	}
-}
-
-// LastReload returns when the server of a mount point has last read its settings again, or the zero time.
-func LastReload(mountpoint string) time.Time {
-	info, err := os.Stat(mountpoint + reloadedSuffix)
-	if err != nil {
-		return time.Time{}
-	}
-	return info.ModTime()
 }

@@ -77,10 +77,7 @@ func Run(ctx context.Context, o Options) error {
 	if o.Origin.Limit > 0 {
 		current, _ := overlay.ReadLimit(o.Overlay) // followLimit reports an error
 		limit = newBudget(cmp.Or(current, o.Origin.Limit))
-		if o.Origin.IsDisposable() {
-			limit.wal = &walPacer{budget: limit}
-		}
-		o.Remote, o.Limiter = nodes, limit
+		o.Remote, o.Limiter = nodes, newLimiter(limit, o.Origin.IsDisposable(), o.Log)
 	}
 	if r := o.Origin.Registration; r != nil {
 		o.Label = clone.MountLabel(r.ID, o.Mountpoint)

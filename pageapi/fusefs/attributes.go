@@ -52,6 +52,9 @@ func (t *tree) attributesOf(n *node) attributes {
 func (t *tree) GetAttr(_ <-chan struct{}, in *fuse.GetAttrIn, out *fuse.AttrOut) fuse.Status {
 	n := t.node(in.NodeId)
 	t.examined(n)
+	if in.Flags()&fuse.FUSE_GETATTR_FH != 0 {
+		t.admitWriter(n)
+	}
 	return t.getAttr(n, out)
 }
 

@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"os"
 	"slices"
-	"strings"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -53,22 +52,6 @@ func awaitFinished(ctx context.Context, d *overlay.Dir, limit time.Duration) err
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	return d.AwaitFinished(ctx)
-}
-
-// throttleLimiter implements Options.Throttle.
-type throttleLimiter struct{ throttle Throttle }
-
-func (l throttleLimiter) Open(cancel <-chan struct{}, path string, pid uint32, _ bool) {
-	if strings.HasPrefix(path, "pg_wal/") {
-		l.throttle.OpenWAL(cancel, pid)
-	}
-}
-
-func (l throttleLimiter) Write(_ <-chan struct{}, path string, bytes int) error {
-	if dir, _, _ := strings.Cut(path, "/"); dir != "pg_wal" {
-		l.throttle.Write(bytes, dir == "base" || dir == "pg_tblspc")
-	}
-	return nil
 }
 
 // WorksIn reports whether the working directory of a process is the overlay that is mounted at point. In a container, the

@@ -58,9 +58,6 @@ func Mount(ctx context.Context, pages datadir.BlockReader, o Options) (*FS, erro
 	if o.Log == nil {
 		o.Log = slog.New(slog.DiscardHandler)
 	}
-	if o.Throttle != nil {
-		o.Limiter = throttleLimiter{o.Throttle}
-	}
 	trees := new(treeSet)
 	d, err := overlay.Open(o.Overlay, pages, overlay.Options{
 		UID: o.Owner, GID: o.Group, Wait: o.Wait, Log: o.Log, Remote: o.Remote, DropHints: o.DropHints, Begun: o.Await > 0, Cache: trees,
@@ -84,7 +81,7 @@ func Mount(ctx context.Context, pages datadir.BlockReader, o Options) (*FS, erro
 		trees: trees, wanted: newPeriod(ctx), mounted: newPeriod(context.WithoutCancel(ctx)),
 		callers: &callers{waiting: map[*caller]bool{}},
 	}
-	f.passthrough.Store(os.Geteuid() == 0 && o.Throttle == nil)
+	f.passthrough.Store(os.Geteuid() == 0)
 	if err := f.serveAll(); err != nil {
 		f.detach()
 		f.wanted.end()

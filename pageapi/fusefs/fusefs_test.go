@@ -77,6 +77,8 @@ type fixture struct {
 	fs      *FS
 	unmount func()
 	more    uint32 // further relations like table, with the following numbers
+
+	writesThrough bool // no file is passed through
 }
 
 func newFixture(t *testing.T) *fixture {
@@ -124,6 +126,9 @@ func (f *fixture) mount(t *testing.T) {
 	}
 	must(t, err)
 	t.Cleanup(f.unmount)
+	if f.writesThrough {
+		mounted.passthrough.Store(false)
+	}
 }
 
 // remount also empties the kernel's caches.

@@ -55,7 +55,10 @@ func (t *tree) Open(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenOut) 
 		}
 	}
 	if !writable && t.keeps(n.file.Path()) {
-		t.keeper.Reading(n.file.Path(), in.Pid)
+		if err := t.keeper.Reading(n.file.Path(), in.Pid); err != nil {
+			t.fs.o.Log.Error("refusing to open a file in the data directory", "path", n.file.Path(), "reason", err)
+			return fuse.EPERM
+		}
 	}
 	if result := t.admitProcess(in.Pid, n.file.Path()); !result.Ok() {
 		return result
@@ -185,12 +188,9 @@ func (t *tree) write(cancel <-chan struct{}, in *fuse.WriteIn, data []byte) erro
 	if err := t.checkReserve(n.file, int64(in.Offset), int64(len(data))); err != nil {
 		return err
 	}
-	if in.WriteFlags&fuse.WRITE_CACHE == 0 { // a failure would end the mount
-		if err := t.admitKept(n.file.Path(), int64(in.Offset)+int64(len(data))); err != nil {
-			return err
-		}
-	}
-	if err := t.admitParts(cancel, n, data); err != nil {
+	if in.WriteFlags&fuse.WRITE_CACHE != 0 {
+		t.admitBuffered(n, len(data))
+	} else if err := t.admitDirect(cancel, n.file, int64(in.Offset), data); err != nil {
 		return err
 	}
 	ctx, leave := t.fs.callers.enter(in.Pid)
@@ -203,12 +203,13 @@ func (t *tree) write(cancel <-chan struct{}, in *fuse.WriteIn, data []byte) erro
 	return nil
 }
 
-// admitParts takes one write of a file at a time. The kernel sends many buffered ones at once, whose delays must add up.
-func (t *tree) admitParts(cancel <-chan struct{}, n *node, data []byte) error {
-	n.admitting.Lock()
-	defer n.admitting.Unlock()
+// admitDirect delays or refuses a write whose process waits for it.
+func (t *tree) admitDirect(cancel <-chan struct{}, f *overlay.File, offset int64, data []byte) error {
+	if err := t.admitKept(f.Path(), offset+int64(len(data))); err != nil {
+		return err
+	}
 	for part := range slices.Chunk(data, admittedAtOnce) {
-		if err := t.admit(cancel, n.file, len(part)); err != nil {
+		if err := t.admit(cancel, f, len(part)); err != nil {
 			return err
 		}
 	}

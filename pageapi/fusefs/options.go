@@ -31,7 +31,6 @@ type Options struct {
 	OpenDisposable func(*overlay.Dir) (WALDisk, Keeper, error)
 
 	// The remaining fields exist for compatibility with earlier releases.
-	Throttle   Throttle      // takes the place of Limiter
 	Await      time.Duration // how long to wait for overlay.Finish; 0: the overlay is finished
 	Connection int           // descriptor returned by Connect; 0 if nothing is mounted yet
 }
@@ -44,6 +43,12 @@ type Limiter interface {
 	// Write is called before bytes are written or allocated. An error refuses that. Linux holds the file's inode lock
 	// meanwhile, so the delay for a relation must be short. A large write is announced in several parts.
 	Write(cancel <-chan struct{}, path string, bytes int) error
+	// WriteBack takes the place of Write for bytes that the kernel has buffered, whose writer has gone on. If it returns true,
+	// Buffer is called before the next write to the file.
+	WriteBack(path string, bytes int) (slowDown bool)
+	// Buffer is called before a process writes to the kernel's buffers. It holds no lock of the file yet. If Buffer returns true, it is
+	// called before the next write too.
+	Buffer(path string) (slowDown bool)
 }
 
 // WALDisk makes the WAL of a disposable overlay durable. A context ends if the calling process is killed.
@@ -74,8 +79,8 @@ type Keeper interface {
 	Keep(ctx context.Context, paths ...string) error
 	// KeepRemoval is Keep for a path that was removed. It may return earlier.
 	KeepRemoval(ctx context.Context, path string) error
-	// Reading is called when a process opens a kept file for reading.
-	Reading(path string, pid uint32)
+	// Reading is called when a process opens a kept file for reading. An error refuses that.
+	Reading(path string, pid uint32) error
 }
 
 // Reserver is a Limiter that keeps temporary files from filling the disk.
@@ -83,14 +88,6 @@ type Reserver interface {
 	Limiter
 	// Reserve returns the bytes that they must leave free on a file system of the given size.
 	Reserve(disk int64) int64
-}
-
-// Throttle is the predecessor of Limiter. It can delay a server, by not returning.
-type Throttle interface {
-	// Write is called before bytes are written. bulk tells that they are for a relation or a temporary file.
-	Write(bytes int, bulk bool)
-	// OpenWAL is called whenever a process opens a file in pg_wal. cancel is closed if the process gets a signal.
-	OpenWAL(cancel <-chan struct{}, pid uint32)
 }
 
 // WALPoint returns where the pg_wal of a disposable overlay is mounted, given the mount point of its data directory. That

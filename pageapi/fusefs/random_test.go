@@ -179,18 +179,11 @@ func TestMountBesideAPlainDirectory(t *testing.T) {
 	for round := range *rounds {
 		f := newFixture(t)
 		f.more = 3
-		if round%2 == 0 {
-			f.Throttle = noDelay{} // it rules out passthrough
-		}
+		f.writesThrough = round%2 == 0
 		compareRandomly(t, r, f.create(t))
 		f.unmount()
 	}
 }
-
-type noDelay struct{}
-
-func (noDelay) Write(int, bool)                 {}
-func (noDelay) OpenWAL(<-chan struct{}, uint32) {}
 
 func compareRandomly(t *testing.T, r *rand.Rand, f *fixture) {
 	mount, plain := newSide(f.Mountpoint), newSide(t.TempDir())

@@ -145,7 +145,7 @@ func TestRelationsAreWrittenBackEarly(t *testing.T) {
 }
 
 // halfReserver keeps half of the disk from temporary files.
-type halfReserver struct{}
+type halfReserver struct{ Limiter }
 
 func (halfReserver) Open(<-chan struct{}, string, uint32, bool) {}
 func (halfReserver) Write(<-chan struct{}, string, int) error   { return nil }

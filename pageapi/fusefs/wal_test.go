@@ -41,6 +41,11 @@ func (w *countedWAL) Flush(_ context.Context, _ string, check func() error) erro
 // mountWAL mounts a disposable overlay, and returns its pg_wal.
 func mountWAL(t *testing.T, disk WALDisk) string {
 	f := newFixture(t)
+	f.mountDisposable(t, disk)
+	return WALPoint(f.Mountpoint)
+}
+
+func (f *fixture) mountDisposable(t *testing.T, disk WALDisk) {
 	f.Log = slog.New(slog.DiscardHandler)
 	f.OpenDisposable = func(*overlay.Dir) (WALDisk, Keeper, error) { return disk, nil, nil }
 	f.write(t)
@@ -49,7 +54,6 @@ func mountWAL(t *testing.T, disk WALDisk) string {
 	must(t, os.WriteFile(f.local(".everpage/state"), []byte("sealed\n"), 0o600))
 	must(t, os.Mkdir(WALPoint(f.Mountpoint), 0o700))
 	f.mount(t)
-	return WALPoint(f.Mountpoint)
 }
 
 func TestEveryFdatasyncOfASegmentIsAFlush(t *testing.T) {

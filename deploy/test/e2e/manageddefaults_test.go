@@ -85,6 +85,28 @@ func TestRuleForAStandbyTurnsImagesOn_Slow(t *testing.T) {
 	want(t, m.url(), showImages, "on")
 }
 
+func TestFailedReloadAdmitsNoStandby_Slow(t *testing.T) {
+	t.Parallel()
+	m := newManaged(t, 1)
+	c := m.create()
+	standbyIsAdmitted := func() (bool, string) {
+		url := strings.ReplaceAll(m.url(), "+", "%20") + "&replication=true"
+		out, err := exec.CommandContext(withPatience(t), filepath.Join(m.bin, "psql"), "-Xc", "IDENTIFY_SYSTEM", url).CombinedOutput()
+		return err == nil, string(out)
+	}
+	m.asServer(c, "echo 'no_such_setting = 1' >>postgresql.conf; echo '"+standbyRule+"' >>pg_hba.conf")
+	m.must("select pg_reload_conf()")
+	want(t, m.url(), showImages, "off") // the postmaster accepts this login after its reload
+	if isAdmitted, _ := standbyIsAdmitted(); isAdmitted {
+		t.Fatal("a standby is admitted while page images are off")
+	}
+
+	m.asServer(c, "sed -i '$d' postgresql.conf")
+	m.must("select pg_reload_conf()")
+	eventually(t, "the standby is admitted", standbyIsAdmitted)
+	want(t, m.url(), showImages, "on")
+}
+
 // tearFile zeroes the second half of each page.
 func tearFile(t *testing.T, path string) {
 	content, err := os.ReadFile(path)

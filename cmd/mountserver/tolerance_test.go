@@ -1,6 +1,7 @@
 package mountserver
 
 import (
+	"log/slog"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -12,9 +13,24 @@ import (
 	"everpage/wal/pg"
 )
 
+// testLimiter has the methods of a limiter and of its budget.
+type testLimiter struct {
+	*limiter
+	*budget
+}
+
+func newTestLimiter(limit int64) testLimiter {
+	b := newBudget(limit)
+	return testLimiter{newLimiter(b, false, slog.New(slog.DiscardHandler)), b}
+}
+
+func (b testLimiter) resume(unevictable int64) {
+	b.tolerate(func(o *occupancy) { o.resume(unevictable) })
+}
+
 type fakeStorage struct{ files, evicted, hot, capacity atomic.Int64 }
 
-func watchFake(b *budget) *fakeStorage {
+func watchFake(b testLimiter) *fakeStorage {
 	s := new(fakeStorage)
 	b.watch(s)
 	return s
@@ -37,14 +53,14 @@ func (s *fakeStorage) evict(bytes int64) {
 const tableFile = "base/5/16384"
 
 // timeWrite returns the delay of a page's write.
-func timeWrite(t *testing.T, b *budget, path string) time.Duration {
+func timeWrite(t *testing.T, b testLimiter, path string) time.Duration {
 	began := time.Now()
 	must(t, b.Write(nil, path, pg.BlockSize))
 	return time.Since(began)
 }
 
 // slowedFor writes until a write passes at once, and returns the time that has taken. No single write may wait long.
-func slowedFor(t *testing.T, b *budget, path string) (total time.Duration) {
+func slowedFor(t *testing.T, b testLimiter, path string) (total time.Duration) {
 	t.Helper()
 	for total < time.Hour {
 		delay := timeWrite(t, b, path)
@@ -85,14 +101,14 @@ func TestPrimaryWaitsOnlyWhileEvictionHelps(t *testing.T) {
 		growTo(300)
 		write("the outage lasts", tableFile, 0)
 
-		b.throttle.resume(b.share(30))
+		b.resume(b.share(30))
 		write("the outage has ended", tableFile, 0)
 		growTo(310)
 		evictSoon(10)
 		write("the excess shrinks", tableFile, time.Second)
 
 		s.evict(b.share(250))
-		b.throttle.resume(b.share(30))
+		b.resume(b.share(30))
 		growTo(95)
 		evictSoon(20)
 		write("the limit holds again", tableFile, time.Second)
@@ -100,16 +116,16 @@ func TestPrimaryWaitsOnlyWhileEvictionHelps(t *testing.T) {
 		growTo(95)
 		evictSoon(1)
 		write("WAL takes what is evicted", tableFile, longestPageDelay)
-		if b.throttle.isSuspended() {
-			t.Error("the throttle is suspended although eviction works")
+		if b.occupancy().suspended {
+			t.Error("the delays are suspended although eviction works")
 		}
 
 		growTo(150)
-		b.throttle.resume(b.share(145))
+		b.resume(b.share(145))
 		write("a slot retains WAL", tableFile, 0)
 
 		growTo(60)
-		b.throttle.resume(b.share(10))
+		b.resume(b.share(10))
 		b.resize(b.limit.Load() / 4)
 		write("the limit was reduced", tableFile, 0)
 	})
@@ -129,7 +145,7 @@ func TestLimitHoldsUnderABulkLoad(t *testing.T) {
 	} {
 		for _, primary := range []bool{true, false} {
 			synctest.Test(t, func(t *testing.T) {
-				b := newBudget(c.limit)
+				b := newTestLimiter(c.limit)
 				b.primary.Store(primary)
 				s := watchFake(b)
 				s.grow(b.share(fullAbove) - b.used())
@@ -162,7 +178,7 @@ func TestLimitHoldsUnderABulkLoad(t *testing.T) {
 
 func TestReserveFollowsTheSmallerOfLimitAndDisk(t *testing.T) {
 	const segment, size = 1000, 100_000
-	b := newBudget(size + 2*segment)
+	b := newTestLimiter(size + 2*segment)
 	b.segmentSize.Store(segment)
 	for disk, want := range map[int64]int64{10 * size: 12_000 + 2*segment, size/2 + 2*segment: 6_000 + 2*segment} {
 		if got := fusefs.Reserver(b).Reserve(disk); got != want {
@@ -172,7 +188,7 @@ func TestReserveFollowsTheSmallerOfLimitAndDisk(t *testing.T) {
 }
 
 func TestCacheTakesWhatTheFilesLeave(t *testing.T) {
-	b := newBudget(1 << 30)
+	b := newTestLimiter(1 << 30)
 	s := watchFake(b)
 	s.hot.Store(b.share(40))
 	for _, c := range []struct{ files, cache int64 }{{10, 75}, {50, 35}, {67, cacheShare}} {

@@ -9,8 +9,8 @@ import (
 
 func TestWALIsPacedByTheRoomThatIsLeft(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		b := newBudget(1 << 30)
-		b.wal = &walPacer{budget: b}
+		b := newTestLimiter(1 << 30)
+		b.disposable = true
 		b.primary.Store(true)
 		b.segmentSize.Store(16 << 20)
 		storage := watchFake(b)
@@ -45,7 +45,7 @@ func TestWALIsPacedByTheRoomThatIsLeft(t *testing.T) {
 		wantDelay("beyond the limit", open(1), 2*time.Second, 2*time.Second)
 		time.Sleep(2 * time.Second)
 		wantDelay("a slow writer", open(1), 0, 0)
-		b.throttle.resume(b.used())
+		b.resume(b.used())
 		wantDelay("while slots retain the WAL", open(1), 2*time.Second, 2*time.Second)
 		b.segmentSize.Store(1 << 20)
 		wantDelay("small segments", open(1), 125*time.Millisecond, 135*time.Millisecond)

@@ -20,8 +20,8 @@ const (
 func walFile(timeline, number int) string { return fmt.Sprintf("pg_wal/%08X%016X", timeline, number) }
 
 // standbyBudget returns the budget of a standby that has received segment 9, and replays another one.
-func standbyBudget(replaying int, percent int64, last outcome) *budget {
-	b := newBudget(1 << 30)
+func standbyBudget(replaying int, percent int64, last outcome) testLimiter {
+	b := newTestLimiter(1 << 30)
 	b.Open(nil, "standby.signal", startupPID, true)
 	b.Open(nil, walFile(1, replaying), startupPID, false)
 	b.Open(nil, walFile(1, 1), startupPID, false) // for a prepared transaction
@@ -33,23 +33,23 @@ func standbyBudget(replaying int, percent int64, last outcome) *budget {
 }
 
 func TestWhoWaits(t *testing.T) {
-	type action func(*budget, <-chan struct{}) error
+	type action func(testLimiter, <-chan struct{}) error
 	write := func(path string) action {
-		return func(b *budget, cancel <-chan struct{}) error { return b.Write(cancel, path, pg.BlockSize) }
+		return func(b testLimiter, cancel <-chan struct{}) error { return b.Write(cancel, path, pg.BlockSize) }
 	}
 	read := func(pid uint32) action {
-		return func(b *budget, cancel <-chan struct{}) error {
+		return func(b testLimiter, cancel <-chan struct{}) error {
 			b.Open(cancel, walFile(1, 4), pid, false)
 			return nil
 		}
 	}
-	manyPages := func(b *budget, _ <-chan struct{}) (err error) {
+	manyPages := func(b testLimiter, _ <-chan struct{}) (err error) {
 		for range 10_000 {
 			err = errors.Join(err, b.Write(nil, "base/5/16384", pg.BlockSize))
 		}
 		return err
 	}
-	splitPage := func(b *budget, _ <-chan struct{}) error {
+	splitPage := func(b testLimiter, _ <-chan struct{}) error {
 		return errors.Join(b.Write(nil, "base/5/16384", 640), b.Write(nil, "base/5/16384", pg.BlockSize-640))
 	}
 	receive := write(walFile(1, 10))

@@ -1,0 +1,88 @@
+package mountserver
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"os"
+	"os/exec"
+	"strconv"
+	"strings"
+	"syscall"
+	"time"
+
+	"everpage/cmd/internal/keptfiles"
+	"everpage/pageapi/overlay"
+)
+
+// This file follows the reloads of a server of "everpage primary", so that none admits a standby while page images are off.
+
+// protectCopies turns page images on once the access rules may admit a standby. The reload that applies those also reads that.
+func (k *keeper) protectCopies() error {
+	files := keptfiles.FS(k.files)
+	if !k.isLive.Load() || !keptfiles.HasImagesOff(files) || !keptfiles.MayAdmitStandbys(files, k.dataDirectory()) {
+		return nil
+	}
+	k.Log.Info("turning full_page_writes on with the next reload, because pg_hba.conf may admit a standby")
+	k.imagesPending.Store(true)
+	defer signal(k.due)
+	defer k.mark(keptfiles.Configuration)
+	return keptfiles.TurnImagesOn(k.files)
+}
+
+// Reading implements fusefs.Keeper.
+func (k *keeper) Reading(p string, pid uint32) error {
+	switch {
+	case p == "postgresql.conf":
+		if err := k.protectCopies(); err != nil { // the writer of a rule may not have closed its file
+			return fmt.Errorf("could not turn full_page_writes on: %w", err)
+		}
+		if k.isPostmaster(pid) {
+			_ = os.WriteFile(k.Mountpoint+reloadedSuffix, []byte("\n"), 0o600) // then earlier settings count as in force
+		}
+	case p == "pg_hba.conf" && k.imagesPending.Load() && k.isPostmaster(pid):
+		// A reload applies no setting if one has a mistake, but goes on to the rules. If it cannot read them, it keeps the old ones.
+		if err := k.checkSettings(pid); err != nil {
+			return fmt.Errorf("a standby needs full_page_writes, which no reload turns on until the settings are corrected: %w", err)
+		}
+		k.imagesPending.Store(false)
+	}
+	return nil
+}
+
+func (k *keeper) isPostmaster(pid uint32) bool {
+	lockFile, _ := overlay.ReadPIDFile(k.Overlay) // no server may be running
+	postmaster, _, _ := strings.Cut(string(lockFile), "\n")
+	return postmaster == strconv.Itoa(int(pid))
+}
+
+const settingsTimeout = 10 * time.Second
+
+// checkSettings has the postmaster's program read the configuration files.
+func (k *keeper) checkSettings(postmaster uint32) error {
+	program, err := os.Readlink(fmt.Sprintf("/proc/%d/exe", postmaster))
+	if err != nil {
+		return err
+	}
+	program = strings.TrimSuffix(program, " (deleted)") // by an upgrade
+	ctx, cancel := context.WithTimeout(context.Background(), settingsTimeout)
+	defer cancel()
+	cmd := exec.CommandContext(ctx, program, "-C", "full_page_writes", "-D", k.dataDirectory())
+	cmd.Env = []string{}
+	if os.Geteuid() == 0 {
+		cmd.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: uint32(k.Owner), Gid: uint32(k.Group)}}
+	}
+	if out, err := cmd.CombinedOutput(); err != nil {
+		return fmt.Errorf("%w: %s", err, bytes.TrimSpace(out))
+	}
+	return nil
+}
+
+// LastReload returns when the server of a mount point has last read its settings again, or the zero time.
+func LastReload(mountpoint string) time.Time {
+	info, err := os.Stat(mountpoint + reloadedSuffix)
+	if err != nil {
+		return time.Time{}
+	}
+	return info.ModTime()
+}
