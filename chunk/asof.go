@@ -15,6 +15,8 @@ import (
 type asOf struct {
 	on      bool // readAsOf was called for the current read
 	windows windows.Set
+	reach   pg.LSN // where the chains of the current read are expected to end
+	ends    [8]chainEnds
 	sizes   [8]forkSize
 	gaps    gaps
 	skips   skips
@@ -28,9 +30,32 @@ type forkSize struct {
 	size   sizeEntry
 }
 
-// readAsOf prepares the reader for reading pages at a readable LSN, until its release.
-func (r *reader) readAsOf(at pg.LSN) {
+// chainEnds has the LSNs at which the last chains of a fork have ended. The pages of one fork tend to have similar histories.
+type chainEnds struct {
+	fork pg.RelFork
+	lsns [2]pg.LSN
+}
+
+func (a *asOf) endsOf(fork pg.RelFork) *chainEnds {
+	return &a.ends[(fork.Rel+uint32(fork.Fork))%uint32(len(a.ends))]
+}
+
+// noteEnd records the lowest LSN that a chain has needed from the tables.
+func (a *asOf) noteEnd(fork pg.RelFork, lsn pg.LSN) {
+	e := a.endsOf(fork)
+	if e.fork != fork {
+		e.fork, e.lsns[0] = fork, lsn
+	}
+	e.lsns[0], e.lsns[1] = lsn, e.lsns[0]
+}
+
+// readAsOf prepares the reader for reading pages of a fork at a readable LSN, until its release.
+func (r *reader) readAsOf(fork pg.RelFork, at pg.LSN) {
 	r.asOf.on = true
+	r.asOf.reach = at
+	if e := r.asOf.endsOf(fork); e.fork == fork {
+		r.asOf.reach = min(e.lsns[0], e.lsns[1])
+	}
 	r.asOf.skips.runs = r.asOf.skips.runs[:0]
 	r.asOf.windows.Place(at, cmp.Or(r.s.opt.testWindow, windows.Width))
 }
@@ -40,7 +65,7 @@ func (r *reader) position(at pg.LSN) error {
 	c, last := &r.cur, &r.scan.last
 	c.it, c.start = r.it, 0
 	if a := &r.asOf; a.on && !c.prefix.IsMetadata() && a.windows.Covers(at) {
-		w, err := a.windows.Enter(r.it, at, &c.prefix, r.scan.end)
+		w, err := a.windows.Enter(r.it, at, a.reach, &c.prefix, r.scan.end)
 		if err != nil {
 			return err
 		}

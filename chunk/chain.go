@@ -23,9 +23,11 @@ func (r *reader) chain(view view, b *branchState, key pg.PageKey, at pg.LSN, cop
 			return next, 0, false, err
 		}
 		if !ok {
+			r.asOf.noteEnd(key.RelFork, max(w.floor.lsn, w.limit))
 			return w.baseAtFloor(cached, dst)
 		}
 		if done, err = w.push(v, cached, dst); done || err != nil {
+			r.asOf.noteEnd(key.RelFork, max(v.lsn, w.limit))
 			return next, 0, err == nil, err
 		}
 	}

@@ -202,7 +202,8 @@ func (x *truth) compare(t *testing.T, s *Store, rng *rand.Rand, have []map[pg.LS
 				n++
 			}
 			if r.scan.on, r.asOf.on = rng.IntN(2) == 0, false; rng.IntN(4) == 0 {
-				r.readAsOf(min(at, 1<<40) + pg.LSN(rng.IntN(2)<<rng.IntN(36)))
+				r.asOf.noteEnd(pg.RelFork{}, probes[rng.IntN(len(probes))])
+				r.readAsOf(pg.RelFork{}, min(at, 1<<40)+pg.LSN(rng.IntN(2)<<rng.IntN(36)))
 			}
 			r.seek(&x.objects[i], at)
 			for steps := 1 + rng.IntN(300); steps > 0; steps-- {

@@ -181,7 +181,7 @@ func (s *Store) makePage(ctx context.Context, mode readMode, branch uint32, key 
 			r.release()
 			return from, err
 		}
-		r.readAsOf(at)
+		r.readAsOf(key.RelFork, at)
 		err = r.page(v, b, key, at, dst)
 		version = r.version
 		if r.fetched {

@@ -68,7 +68,7 @@ func (s *Store) readDistrusting(ctx context.Context, b *branchState, key pg.Page
 		return 0, err
 	}
 	v.distrust = limit
-	r.readAsOf(at)
+	r.readAsOf(key.RelFork, at)
 	err = r.page(v, b, key, at, dst)
 	return r.version, err
 }

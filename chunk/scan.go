@@ -87,7 +87,7 @@ func (p *pass) page(ctx context.Context, key pg.PageKey, dst pg.Page) (from Read
 			return from, err
 		}
 		p.r.scan.on, p.r.scan.end = true, p.ahead.end
-		p.r.readAsOf(p.at)
+		p.r.readAsOf(key.RelFork, p.at)
 		if src, ok := p.v.src.(PagesSource); ok {
 			p.ahead.PagesSource = src
 			p.v.src = &p.ahead

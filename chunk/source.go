@@ -166,7 +166,7 @@ func (s *Store) Versions(ctx context.Context, branch uint32, key pg.PageKey, at 
 	if err != nil {
 		return nil, err
 	}
-	r.readAsOf(at)
+	r.readAsOf(key.RelFork, at)
 	var out []PageVersion
 	p := s.pagePrefix(branch, key)
 	r.seek(&p, at)

@@ -3,6 +3,8 @@
 // Pebble positions all levels in a seek, and so loads a block of every table that has the page, however much newer than
 // the read or older than the page's last image it is. A Set divides the WAL below an LSN into windows of growing width,
 // each with an iterator that skips what lies outside. A read enters the next window only if its chain has not ended.
+//
+// Each window costs a seek. If a chain is expected to reach far back, the windows up to there are therefore read as one.
 package windows
 
 import (
@@ -56,6 +58,7 @@ type Set struct {
 	ceiling, width pg.LSN
 	merged         format.Prefix // a page of the shard for which windows were merged, or zero
 	windows        [count]Window
+	spans          [count]Window // each covers the window of its index, and all newer ones
 }
 
 // Place arranges the windows for reads at or below an LSN. Iterators that suit it stay open. width is that of the first
@@ -100,17 +103,30 @@ func (s *Set) index(at pg.LSN) (i int) {
 // Covers reports whether an LSN lies in a window.
 func (s *Set) Covers(at pg.LSN) bool { return at <= s.ceiling }
 
-// Enter returns the window that covers an LSN, ready for the page p and those that follow it before block end. Its
-// iterator is a clone of base, which must be the same in all calls until Close.
-func (s *Set) Enter(base Iterator, at pg.LSN, p *format.Prefix, end pg.BlockNumber) (*Window, error) {
+// choose returns the window that covers an LSN, and its highest LSN. That is a span if the chain is expected to go on beyond it.
+func (s *Set) choose(at, reach pg.LSN) (w *Window, top pg.LSN) {
+	i, last := s.index(at), s.index(reach)
+	if span := &s.spans[last]; i < last {
+		if span.Iterator == nil {
+			span.Start = s.windows[last].Start
+		}
+		if at >= span.Start { // it may be older than a Merge
+			return span, s.ceiling
+		}
+	}
+	if i == 0 {
+		return &s.windows[0], s.ceiling
+	}
+	return &s.windows[i], s.windows[i-1].Start - 1
+}
+
+// Enter returns a window that covers an LSN, ready for the page p and those that follow it before block end. reach is where
+// their chains are expected to end. The iterator is a clone of base, which must be the same in all calls until Close.
+func (s *Set) Enter(base Iterator, at, reach pg.LSN, p *format.Prefix, end pg.BlockNumber) (*Window, error) {
 	if s.merged != (format.Prefix{}) && s.merged.Shard() != p.Shard() {
 		s.place(s.ceiling, s.width)
 	}
-	i := s.index(at)
-	w, top := &s.windows[i], s.ceiling
-	if i > 0 {
-		top = s.windows[i-1].Start - 1
-	}
+	w, top := s.choose(at, reach)
 	if w.Iterator == nil {
 		it, err := base.(*pebble.Iterator).Clone(pebble.CloneOptions{IterOptions: format.PagesIn(w.Start, top)})
 		if err != nil {
@@ -129,15 +145,24 @@ func (s *Set) Enter(base Iterator, at pg.LSN, p *format.Prefix, end pg.BlockNumb
 	return w, nil
 }
 
+// reset removes the bounds, and reports whether the iterator can be used again.
+func (w *Window) reset() bool {
+	if w.hi == (format.Prefix{}) {
+		return true
+	}
+	if w.Iterator.Error() != nil {
+		return false
+	}
+	w.lo, w.hi = format.Prefix{}, format.Prefix{}
+	w.Iterator.SetBounds(nil, nil)
+	return true
+}
+
 // Reset ends a read, and reports whether the iterators can be used again.
 func (s *Set) Reset() bool {
-	for i := range s.windows {
-		if w := &s.windows[i]; w.hi != (format.Prefix{}) {
-			if w.Iterator.Error() != nil {
-				return false
-			}
-			w.lo, w.hi = format.Prefix{}, format.Prefix{}
-			w.Iterator.SetBounds(nil, nil)
+	for i := range count {
+		if !s.windows[i].reset() || !s.spans[i].reset() {
+			return false
 		}
 	}
 	return true
@@ -145,8 +170,9 @@ func (s *Set) Reset() bool {
 
 // Close closes the iterators. The Set can then be placed again.
 func (s *Set) Close() {
-	for i := range s.windows {
+	for i := range count {
 		s.windows[i].close()
+		s.spans[i].close()
 	}
 	*s = Set{}
 }
