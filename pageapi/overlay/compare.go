@@ -87,15 +87,20 @@ func (c *comparison) comparePart(ctx context.Context, part []pg.BlockNumber) err
 // reduceAll adds the differences of local pages to the nodes', which have just been read.
 func (c *comparison) reduceAll(blocks []pg.BlockNumber) error {
 	f := c.file
-	page := make([]byte, pg.BlockSize)
-	for i, block := range blocks {
+	local, recycle := pageBuffer(len(blocks))
+	defer recycle()
+	unread := local
+	for first, n := range runs(blocks) {
 		f.mu.RLock()
-		err := f.readLocal(page, int64(block)*pg.BlockSize)
+		err := f.readLocal(unread[:n*pg.BlockSize], int64(first)*pg.BlockSize)
 		f.mu.RUnlock()
 		if err != nil {
 			return err
 		}
-		if diff, ok := c.reduce(block, page, pageAt(c.remote, i)); ok {
+		unread = unread[n*pg.BlockSize:]
+	}
+	for i, block := range blocks {
+		if diff, ok := c.reduce(block, pageAt(local, i), pageAt(c.remote, i)); ok {
 			c.differences = append(c.differences, diff)
 		}
 	}

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"crypto/subtle"
 	"math"
+	"sync"
 
 	"github.com/cespare/xxhash/v2"
 	"github.com/minio/minlz"
@@ -25,6 +26,11 @@ type difference struct {
 // lostHash is the hash in the difference of a page that is lost: see markLost.
 const lostHash = math.MaxUint64
 
+// xorBuffer has room for the XOR of any page, with its columns, and for its encoding.
+type xorBuffer struct{ plain, encoded [4 * pg.BlockSize]byte }
+
+var xorBuffers = sync.Pool{New: func() any { return new(xorBuffer) }}
+
 // differenceOf compares a page with the nodes', in the encoding of a format version. ok is false if they differ too much.
 func differenceOf(block pg.BlockNumber, page, remote []byte, version int) (diff difference, ok bool) {
 	diff = difference{block: block, hash: xxhash.Sum64(page)}
@@ -35,21 +41,25 @@ func differenceOf(block pg.BlockNumber, page, remote []byte, version int) (diff 
 	if version >= columnsFormat {
 		tuples = tupleOffsets(remote)
 	}
-	xor := make([]byte, xorSize(tuples))
+	buffer := xorBuffers.Get().(*xorBuffer)
+	defer xorBuffers.Put(buffer)
+	xor := buffer.plain[:xorSize(tuples)]
 	subtle.XORBytes(xor, remote, page)
 	gatherColumns(xor, tuples)
-	compressed, err := minlz.Encode(nil, xor, minlz.LevelBalanced) // the fastest level misses the period of the tuples
+	compressed, err := minlz.Encode(buffer.encoded[:], xor, minlz.LevelBalanced) // the fastest level misses the period of the tuples
 	if err != nil || len(compressed) > maxDifference {
 		return diff, false
 	}
-	diff.xor = bytes.Clone(compressed) // without the spare capacity
+	diff.xor = bytes.Clone(compressed)
 	return diff, true
 }
 
 // apply turns the nodes' page into the evicted one, and reports whether the result is right.
 func (d difference) apply(page []byte) bool {
 	if len(d.xor) > 0 {
-		xor, err := minlz.Decode(nil, d.xor)
+		buffer := xorBuffers.Get().(*xorBuffer)
+		defer xorBuffers.Put(buffer)
+		xor, err := minlz.Decode(buffer.plain[:], d.xor)
 		if err != nil {
 			return false
 		}

@@ -253,8 +253,13 @@ func (w *sweep) candidates(f *File, first, end pg.BlockNumber) (blocks []pg.Bloc
 		return nil, err
 	}
 	header := make(pg.Page, 8)
+	isOld := f.uses.wasWrittenBy(first, lsn)
 	for block := first; block < end && int64(block+1)*pg.BlockSize <= st.Size; block++ {
 		if f.pages.isRemote(block) || (w.spareHot && f.uses.isHot(block)) {
+			continue
+		}
+		if isOld {
+			blocks = append(blocks, block)
 			continue
 		}
 		if err := f.readLocal(header, int64(block)*pg.BlockSize); err != nil {

@@ -19,7 +19,8 @@ const (
 type pageUses struct {
 	mu     sync.Mutex // after File.mu
 	counts []uint8
-	newest pg.LSN // of the pages that were written
+	newest pg.LSN   // of the pages that were written
+	ranges []pg.LSN // the same for each rangePages
 }
 
 // add counts a use. lsn is that of a page that is written, and else 0.
@@ -34,6 +35,19 @@ func (u *pageUses) add(block pg.BlockNumber, lsn pg.LSN) {
 	}
 	u.counts[block] = min(u.counts[block]+1, maxUses)
 	u.newest = max(u.newest, lsn)
+	if lacking := int(block/rangePages) + 1 - len(u.ranges); lacking > 0 {
+		u.ranges = append(u.ranges, make([]pg.LSN, lacking)...)
+	}
+	u.ranges[block/rangePages] = max(u.ranges[block/rangePages], lsn)
+}
+
+// wasWrittenBy reports whether the range of a block has written pages, and none of them is later than an LSN. That is only a hint,
+// since the counts are not stored.
+func (u *pageUses) wasWrittenBy(block pg.BlockNumber, lsn pg.LSN) bool {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	i := int(block / rangePages)
+	return i < len(u.ranges) && u.ranges[i] != 0 && u.ranges[i] <= lsn
 }
 
 func (u *pageUses) isHot(block pg.BlockNumber) bool {
