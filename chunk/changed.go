@@ -281,7 +281,8 @@ func (x *changeSearch) search(part branchPart) error {
 		case listed != nil:
 			err = x.searchListed(part, first, listed.Blocks(k.Rel, first.Block, first.Block+x.blocks[k]))
 		default:
-			err = x.searchTables(part, k)
+			lo, hi := x.s.chunkRange(part.branch, k)
+			err = x.searchTables(part, lo, hi)
 		}
 		if err != nil {
 			return err
@@ -332,27 +333,35 @@ func (x *changeSearch) skipsLookups(part branchPart) bool {
 func (x *changeSearch) searchListed(part branchPart, key pg.PageKey, blocks iter.Seq[pg.BlockNumber]) error {
 	// The lists do not distinguish databases, and copies of a template share their file numbers.
 	skip := x.skipsLookups(part) && x.numbered[key.Rel] == 1
-	for key.Block = range blocks {
+	var run pg.PageKey // the first of n consecutive candidates
+	var n uint32
+	flush := func() error {
+		if n == 0 {
+			return nil
+		}
 		if skip {
-			if err := x.fn(key.RelFileLocator, key.Block, 1); err != nil {
-				return err
-			}
+			return x.fn(run.RelFileLocator, run.Block, n)
+		}
+		first := x.s.pagePrefix(part.branch, run)
+		last := first
+		last.SetBlock(run.Block + n - 1)
+		return x.searchTables(part, first, last.Next())
+	}
+	for key.Block = range blocks {
+		if key.Block == run.Block+n && n > 0 {
+			n++
 			continue
 		}
-		p := x.s.pagePrefix(part.branch, key)
-		v, ok, err := x.r.newest(&p, part.at)
-		if err == nil && ok && v.lsn > part.after {
-			err = x.fn(key.RelFileLocator, key.Block, 1)
-		}
-		if err = errors.Join(err, x.ctx.Err()); err != nil {
+		if err := flush(); err != nil {
 			return err
 		}
+		run, n = key, 1
 	}
-	return nil
+	return flush()
 }
 
-func (x *changeSearch) searchTables(part branchPart, k placement.Chunk) error {
-	lo, hi := x.s.chunkRange(part.branch, k)
+// searchTables reports the pages in [lo, hi) that have a version in the part.
+func (x *changeSearch) searchTables(part branchPart, lo, hi format.Prefix) error {
 	x.it.SetBounds(lo[:], hi[:])
 	value := x.it.ValueAndErr
 	for valid := x.it.First(); valid; {
@@ -368,7 +377,7 @@ func (x *changeSearch) searchTables(part branchPart, k placement.Chunk) error {
 			return x.r.corrupt(&p, newest, err)
 		}
 		if changed {
-			if err := x.report(k, p.PageKey().Block, p.PageKey().Block+1); err != nil {
+			if err := x.fn(p.PageKey().RelFileLocator, p.PageKey().Block, 1); err != nil {
 				return err
 			}
 		}

@@ -122,6 +122,7 @@ func (s *Store) writeTable(f vfs.File, r *flushable, o *memtable.Sorted, from, t
 	opt := writerOptions(s)
 	if s.upgraded.Load() && s.opt.DiskBytes == 0 && r.Size >= splitBytes && overOlder(o, from, to) {
 		opt.Compression = block.NoCompression
+		opt.BlockSize = min(opt.BlockSize, deltaBlockSize)
 	}
 	w := sstable.NewWriter(&tableFile{f: keptOpen{f}}, opt)
 	t := tableWriter{s: s, mem: r, pairs: format.PairWriter{Set: w.Set}}
@@ -145,6 +146,10 @@ func (s *Store) writeTable(f vfs.File, r *flushable, o *memtable.Sorted, from, t
 	}
 	return nil
 }
+
+// deltaBlockSize is the block size of the tables that overOlder selects. A read loads a block from each that has its page, for a few
+// small deltas.
+const deltaBlockSize = 8 << 10
 
 // overOlder reports whether most pages of a table continue older chains. Such a table overlaps others, so a compaction
 // will soon rewrite and compress it. A table of new pages may never be rewritten.

@@ -253,19 +253,18 @@ func (w *sweep) candidates(f *File, first, end pg.BlockNumber) (blocks []pg.Bloc
 		return nil, err
 	}
 	header := make(pg.Page, 8)
-	isOld := f.uses.wasWrittenBy(first, lsn)
 	for block := first; block < end && int64(block+1)*pg.BlockSize <= st.Size; block++ {
 		if f.pages.isRemote(block) || (w.spareHot && f.uses.isHot(block)) {
 			continue
 		}
-		if isOld {
-			blocks = append(blocks, block)
-			continue
+		isLater, isKnown := f.uses.isLaterThan(block, lsn)
+		if !isKnown {
+			if err := f.readLocal(header, int64(block)*pg.BlockSize); err != nil {
+				return nil, err
+			}
+			isLater = header.LSN() > lsn
 		}
-		if err := f.readLocal(header, int64(block)*pg.BlockSize); err != nil {
-			return nil, err
-		}
-		if header.LSN() <= lsn {
+		if !isLater {
 			blocks = append(blocks, block)
 		}
 	}

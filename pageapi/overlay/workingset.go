@@ -19,8 +19,8 @@ const (
 type pageUses struct {
 	mu     sync.Mutex // after File.mu
 	counts []uint8
-	newest pg.LSN   // of the pages that were written
-	ranges []pg.LSN // the same for each rangePages
+	newest pg.LSN                                // of the pages that were written
+	stamps map[pg.BlockNumber]*[rangePages]stamp // by the first block of a range
 }
 
 // add counts a use. lsn is that of a page that is written, and else 0.
@@ -34,20 +34,9 @@ func (u *pageUses) add(block pg.BlockNumber, lsn pg.LSN) {
 		u.counts = append(u.counts, make([]uint8, lacking)...)
 	}
 	u.counts[block] = min(u.counts[block]+1, maxUses)
-	u.newest = max(u.newest, lsn)
-	if lacking := int(block/rangePages) + 1 - len(u.ranges); lacking > 0 {
-		u.ranges = append(u.ranges, make([]pg.LSN, lacking)...)
+	if lsn != 0 {
+		u.noteLSN(block, lsn)
 	}
-	u.ranges[block/rangePages] = max(u.ranges[block/rangePages], lsn)
-}
-
-// wasWrittenBy reports whether the range of a block has written pages, and none of them is later than an LSN. That is only a hint,
-// since the counts are not stored.
-func (u *pageUses) wasWrittenBy(block pg.BlockNumber, lsn pg.LSN) bool {
-	u.mu.Lock()
-	defer u.mu.Unlock()
-	i := int(block / rangePages)
-	return i < len(u.ranges) && u.ranges[i] != 0 && u.ranges[i] <= lsn
 }
 
 func (u *pageUses) isHot(block pg.BlockNumber) bool {
@@ -62,6 +51,7 @@ func (u *pageUses) forget(block pg.BlockNumber) {
 	if int(block) < len(u.counts) {
 		u.counts[block] = 0
 	}
+	u.dropStamp(block)
 }
 
 // age lowers each count by one.
