@@ -333,35 +333,31 @@ func (x *changeSearch) skipsLookups(part branchPart) bool {
 func (x *changeSearch) searchListed(part branchPart, key pg.PageKey, blocks iter.Seq[pg.BlockNumber]) error {
 	// The lists do not distinguish databases, and copies of a template share their file numbers.
 	skip := x.skipsLookups(part) && x.numbered[key.Rel] == 1
-	var run pg.PageKey // the first of n consecutive candidates
-	var n uint32
-	flush := func() error {
-		if n == 0 {
-			return nil
-		}
-		if skip {
-			return x.fn(run.RelFileLocator, run.Block, n)
-		}
-		first := x.s.pagePrefix(part.branch, run)
-		last := first
-		last.SetBlock(run.Block + n - 1)
-		return x.searchTables(part, first, last.Next())
-	}
+	var lo, hi format.Prefix // of consecutive candidates, which are searched at once
 	for key.Block = range blocks {
-		if key.Block == run.Block+n && n > 0 {
-			n++
+		if skip {
+			if err := x.fn(key.RelFileLocator, key.Block, 1); err != nil {
+				return err
+			}
 			continue
 		}
-		if err := flush(); err != nil {
-			return err
+		p := x.s.pagePrefix(part.branch, key)
+		if p != hi {
+			if err := x.searchTables(part, lo, hi); err != nil {
+				return err
+			}
+			lo = p
 		}
-		run, n = key, 1
+		hi = p.Next()
 	}
-	return flush()
+	return x.searchTables(part, lo, hi)
 }
 
 // searchTables reports the pages in [lo, hi) that have a version in the part.
 func (x *changeSearch) searchTables(part branchPart, lo, hi format.Prefix) error {
+	if lo == hi {
+		return nil
+	}
 	x.it.SetBounds(lo[:], hi[:])
 	value := x.it.ValueAndErr
 	for valid := x.it.First(); valid; {

@@ -5,9 +5,7 @@ package fusefs
 import (
 	"fmt"
 	"math"
-	"os"
 	"strings"
-	"sync"
 	"syscall"
 
 	"github.com/hanwen/go-fuse/v2/fuse"
@@ -66,16 +64,6 @@ func (t *tree) failBuffered(in *fuse.WriteIn, cause error) {
 func (t *tree) followsWrites(in *fuse.SetAttrIn) bool {
 	return t.isBuffered() && in.Valid&^(fuse.FATTR_FH|fuse.FATTR_CTIME) == fuse.FATTR_MTIME
 }
-
-// DropsEarly implements overlay.KernelCache. Before Linux 6.16, FUSE wrote back a copy of a page, and called that page clean at once.
-func (*treeSet) DropsEarly() bool { return kernelDropsEarly() }
-
-var kernelDropsEarly = sync.OnceValue(func() bool {
-	release, _ := os.ReadFile("/proc/sys/kernel/osrelease") // then it may be old
-	var major, minor int
-	_, _ = fmt.Sscanf(string(release), "%d.%d", &major, &minor)
-	return major < 6 || (major == 6 && minor < 16)
-})
 
 // Peek implements overlay.KernelCache.
 func (s *treeSet) Peek(f *overlay.File, dst []byte, offset int64) (bool, error) {

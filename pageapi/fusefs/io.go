@@ -254,11 +254,9 @@ func (t *tree) Fsync(_ <-chan struct{}, in *fuse.FsyncIn) fuse.Status {
 	if t.tablespace == walTablespace {
 		return t.syncWAL(in)
 	}
-	if t.keeper != nil {
+	if t.dir.Disposable() {
+		t.node(in.NodeId).file.BuffersFlushed()
 		return t.keepWritten(t.node(in.NodeId), in.Pid)
-	}
-	if t.dir.Disposable() { // the kernel has sent any buffers, and after this answer it no longer asks
-		return fuse.ENOSYS
 	}
 	f := t.node(in.NodeId).file
 	if f.Path() == pidFile { // a server syncs it six times at its start, though it means nothing after a power loss

@@ -2,8 +2,11 @@ package overlay
 
 import (
 	"bytes"
+	"maps"
+	"slices"
 	"testing"
 
+	"everpage/deploy/test/randtest"
 	"everpage/wal/pg"
 )
 
@@ -17,8 +20,6 @@ func (k *lateKernel) Peek(_ *File, dst []byte, offset int64) (bool, error) {
 	copy(dst, k.page[offset:])
 	return k.isCached[offset/halfPage], nil
 }
-
-func (*lateKernel) DropsEarly() bool { return true }
 
 // Eviction meets a page of a disposable overlay while a later version of it is on its way.
 func TestEvictionBesideLateHalves(t *testing.T) {
@@ -38,16 +39,27 @@ func TestEvictionBesideLateHalves(t *testing.T) {
 		lower := int(s.local.Lower())
 		scramble(s.local[lower:checkedTuple]) // as after a vacuum
 		s.local.SetChecksum(0)
+		kernel := &lateKernel{isCached: [2]bool{s.r.IntN(2) == 0, s.r.IntN(2) == 0}}
+		s.dir.origin.Registration = &Registration{Disposable: true}
+		s.dir.o.Cache = kernel
 		s.writePage()
+		_, held, err := s.dir.Lookup(checkedFile) // as by the kernel, while it has writes
+		s.must(err)
+		_, err = held.WriteAt(s.local, 0)
+		s.must(err)
+		if s.r.IntN(2) == 0 {
+			held.BuffersFlushed()
+		}
 
 		later := pg.Page(bytes.Clone(s.local))
 		upper := checkedTuple - 8*(1+s.r.IntN(900))
-		scramble(later[upper:checkedTuple])
+		if s.r.IntN(2) == 0 { // or else the new tuples equal what was there before
+			scramble(later[upper:checkedTuple])
+		}
 		later.SetUpper(uint16(upper))
 		later.SetLSN(checkedBase + 10)
 		later.SetChecksum(0)
-		s.dir.origin.Registration = &Registration{Disposable: true}
-		s.dir.o.Cache = &lateKernel{page: later, isCached: [2]bool{s.r.IntN(2) == 0, s.r.IntN(2) == 0}}
+		kernel.page = later
 
 		for _, event := range s.r.Perm(4) {
 			if event >= 2 {
@@ -76,4 +88,89 @@ func TestEvictionBesideLateHalves(t *testing.T) {
 	if evicted < 10*pg.BlockSize {
 		t.Errorf("only %d pages were evicted", evicted/pg.BlockSize)
 	}
+}
+
+// lateHalf is half of a page that the kernel has yet to write back.
+type lateHalf struct {
+	path   string
+	offset int64
+	data   []byte
+}
+
+// A disposable overlay changes no byte either, whenever the halves of its pages arrive, and also across a clean restart.
+func TestDisposableOverlayBesideAModel(t *testing.T) {
+	r := randtest.New(t)
+	var freed int64
+	for range 40 {
+		m := newEvictingModel(t, r, false)
+		m.origin.Registration = &Registration{Disposable: true}
+		restart := func() {
+			m.must(m.dir.Close())
+			m.must(replaceFile(m.disk, stateFile, sealedState))
+			m.open()
+		}
+		restart()
+		var late []lateHalf
+		for range 200 {
+			switch r.IntN(12) {
+			case 0, 1:
+				freed += m.evict(1 + r.IntN(30))
+			case 2:
+				m.advance()
+			case 3, 4:
+				late = append(late, m.bufferPage()...)
+			case 5, 6, 7, 8:
+				late = m.writeBackHalf(late)
+			case 9:
+				m.pages.during = func() {
+					m.pages.during = nil
+					late = m.writeBackHalf(late)
+				}
+				freed += m.evict(30)
+				m.pages.during = nil
+			case 10:
+				m.step()
+			case 11:
+				restart()
+			}
+			m.same()
+		}
+	}
+	if freed < 1000*pg.BlockSize {
+		t.Errorf("only %d pages were evicted", freed/pg.BlockSize)
+	}
+}
+
+// bufferPage returns the halves of a page with a few changed bytes.
+func (m *model) bufferPage() (halves []lateHalf) {
+	paths := slices.Sorted(maps.Keys(m.names))
+	p := paths[m.r.IntN(len(paths))]
+	now := m.names[p].now
+	if now == nil || len(now.data) < pg.BlockSize {
+		return nil
+	}
+	start := m.r.IntN(len(now.data)/pg.BlockSize) * pg.BlockSize
+	for offset := start; offset < start+pg.BlockSize; offset += halfPage {
+		data := bytes.Clone(now.data[offset:][:halfPage])
+		data[pg.PageHeaderSize+m.r.IntN(halfPage-pg.PageHeaderSize)]++
+		halves = append(halves, lateHalf{p, int64(offset), data})
+	}
+	return halves
+}
+
+// writeBackHalf writes any one of some halves, unless its file has been removed or truncated, and returns the others.
+func (m *model) writeBackHalf(late []lateHalf) []lateHalf {
+	if len(late) == 0 {
+		return nil
+	}
+	i := m.r.IntN(len(late))
+	half := late[i]
+	if now := m.names[half.path].now; now != nil && half.offset+halfPage <= int64(len(now.data)) {
+		m.with(half.path, func(f *File) {
+			_, err := f.WriteAt(half.data, half.offset)
+			m.must(err)
+		})
+		copy(now.data[half.offset:], half.data)
+	}
+	return slices.Delete(late, i, i+1)
 }

@@ -110,7 +110,7 @@ func (c *comparison) reduceAll(blocks []pg.BlockNumber) error {
 // reduce returns what is stored in place of a page, which it may overwrite. ok is false if the page stays local.
 func (c *comparison) reduce(block pg.BlockNumber, page, remote pg.Page) (diff difference, ok bool) {
 	verdict := c.check(block, page, remote)
-	if (verdict == pageMismatched || verdict == pageCorrupt) && c.isWhole(block, page) {
+	if (verdict == pageMismatched || verdict == pageCorrupt) && c.file.isWhole(block, page) {
 		c.file.recordMismatch(block, page.LSN(), remote.LSN(), verdict == pageCorrupt)
 	}
 	if verdict != pageAgrees && verdict != pageExempt {

@@ -48,6 +48,7 @@ type file interface {
 	writebackError() error // reports once that the kernel could not write some of the file, and starts no I/O
 	tryLock() error
 	uncache() // has the kernel write the file's pages, and drop those that are written
+	disableReadAhead()
 	stat() (syscall.Stat_t, error)
 	Fd() uintptr
 	allocate(offset, n int64, keepSize bool) error

@@ -48,6 +48,10 @@ func (f rootFile) chtimes(accessed, modified time.Time) error {
 
 func (f rootFile) writeBack() error { return f.syncRange(0, 0, unix.SYNC_FILE_RANGE_WRITE_AND_WAIT) }
 
+func (f rootFile) disableReadAhead() {
+	_ = unix.Fadvise(int(f.Fd()), 0, 0, unix.FADV_RANDOM) // it is only advice
+}
+
 // writebackError waits for a byte that no file has. The kernel then reports the errors of the whole file.
 func (f rootFile) writebackError() error {
 	return f.syncRange(1<<40, 1, unix.SYNC_FILE_RANGE_WAIT_BEFORE)

@@ -20,3 +20,5 @@ func timesOf(*syscall.Stat_t) times                         { return times{} }
 func (times) storeIn(*syscall.Stat_t)                       {}
 
 func (f rootFile) writebackError() error { return nil }
+
+func (rootFile) disableReadAhead() {}

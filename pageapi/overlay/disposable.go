@@ -7,6 +7,7 @@ import (
 	"io/fs"
 	"os"
 	"path"
+	"strings"
 
 	waldisk "everpage/wal/disk"
 )
@@ -117,6 +118,9 @@ func (d volatileDisk) open(name string, flag int, mode fs.FileMode) (file, error
 	f, err := d.disk.open(name, flag, mode)
 	if err != nil {
 		return nil, err
+	}
+	if !strings.HasPrefix(name, "pg_wal/") {
+		f.disableReadAhead() // the mount's own would be applied twice, and fill the memory with the holes of evicted pages
 	}
 	return volatileFile{f, d.fail}, nil
 }

@@ -36,10 +36,11 @@ type File struct {
 
 	head *pageHead // see writePart; nil: none
 
-	goneAt  pg.LSN   // the base when it lost its name; Advance does not preserve its pages
-	victims *victims // pages that are being evicted, and have not been written meanwhile
-	uses    *pageUses
-	hand    pg.BlockNumber // where the next eviction begins; by dir.evicting
+	goneAt   pg.LSN   // the base when it lost its name; Advance does not preserve its pages
+	victims  *victims // pages that are being evicted, and have not been written meanwhile
+	uses     *pageUses
+	arrivals arrivals
+	hand     pg.BlockNumber // where the next eviction begins; by dir.evicting
 
 	pristine  atomic.Bool           // it has the origin's contents, which no crash can lose
 	preserved atomic.Pointer[times] // see preserveTimes
@@ -131,17 +132,27 @@ func (f *File) readAvailable(dst []byte, offset int64) (n int, missing []run, er
 		dst, eof = dst[:m.size-offset], io.EOF
 	}
 	first, end := blockAt(offset), pagesOf(offset+int64(len(dst)))
-	local := end - first
 	for r := m.next(first, end); r.n > 0; r = m.next(r.end(), end) {
-		missing = append(missing, r)
-		local -= r.n
-	}
-	if local > 0 {
-		if err := f.readLocal(dst, offset); err != nil {
+		if err := f.readLocalBlocks(dst, offset, first, r.first); err != nil {
 			return 0, nil, err
 		}
+		missing = append(missing, r)
+		first = r.end()
+	}
+	if err := f.readLocalBlocks(dst, offset, first, end); err != nil {
+		return 0, nil, err
 	}
 	return len(dst), missing, eof
+}
+
+// readLocalBlocks reads some blocks into their part of dst, which is the file from offset on. f.mu is held.
+func (f *File) readLocalBlocks(dst []byte, offset int64, first, end pg.BlockNumber) error {
+	from := max(int64(first)*pg.BlockSize-offset, 0)
+	to := min(int64(end)*pg.BlockSize-offset, int64(len(dst)))
+	if from >= to {
+		return nil
+	}
+	return f.readLocal(dst[from:to], offset+from)
 }
 
 // readLocal reads what the overlay has, and zeros where it has nothing. f.mu is held.
@@ -180,8 +191,7 @@ func (f *File) readMissing(ctx context.Context, dst []byte, offset int64, r run,
 		if f.pages.isRemote(b) {
 			continue
 		}
-		at := int64(b)*pg.BlockSize - offset
-		if err := f.readLocal(dst[max(at, 0):min(at+pg.BlockSize, int64(len(dst)))], offset+max(at, 0)); err != nil {
+		if err := f.readLocalBlocks(dst, offset, b, b+1); err != nil {
 			return err
 		}
 	}
@@ -206,6 +216,9 @@ func (f *File) WriteAtContext(ctx context.Context, p []byte, offset int64) (int,
 	}
 	if f.isEvictable() {
 		f.noteWrite(p, offset)
+	}
+	if f.dir.isBuffered() && f.InMainFork() {
+		f.arrivals.add(blockAt(offset), pagesOf(end))
 	}
 	f.mu.RLock()
 	if f.pages == nil {

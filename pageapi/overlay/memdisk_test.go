@@ -327,6 +327,7 @@ func (f *memFile) allocate(offset, n int64, keepSize bool) error {
 }
 
 func (f *memFile) uncache()                {}
+func (f *memFile) disableReadAhead()       {}
 func (f *memFile) syncData() error         { return f.Sync() }
 func (f *memFile) Close() error            { return nil }
 func (f *memFile) Chmod(fs.FileMode) error { return nil }
