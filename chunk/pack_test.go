@@ -201,7 +201,9 @@ func (x *truth) compare(t *testing.T, s *Store, rng *rand.Rand, have []map[pg.LS
 			if found {
 				n++
 			}
-			if r.scan.on, r.asOf.on = rng.IntN(2) == 0, false; rng.IntN(4) == 0 {
+			r.scan.on = rng.IntN(2) == 0
+			r.asOf.on = false
+			if rng.IntN(4) == 0 {
 				r.asOf.noteEnd(pg.RelFork{}, probes[rng.IntN(len(probes))])
 				r.readAsOf(pg.RelFork{}, min(at, 1<<40)+pg.LSN(rng.IntN(2)<<rng.IntN(36)))
 			}

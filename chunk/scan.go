@@ -99,7 +99,7 @@ func (p *pass) page(ctx context.Context, key pg.PageKey, dst pg.Page) (from Read
 	if p.r.fetched {
 		from = FromElsewhere
 	}
-	if err == nil && (!p.r.fetched || p.ahead.PagesSource != nil && !p.ahead.asked) {
+	if err == nil && (!p.r.fetched || (p.ahead.PagesSource != nil && !p.ahead.asked)) {
 		return from, nil
 	}
 	p.end() // the source may take long, and a reader holds memtables and tables

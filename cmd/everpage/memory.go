@@ -18,11 +18,14 @@ func limitMemory(bytes int64) {
 	}
 }
 
-// adaptMemoryLimit sets the limit to neededMemory, now and after each garbage collection.
+// adaptMemoryLimit sets the limit to defaultMemory or neededMemory, whichever is more, now and after each garbage collection.
 func adaptMemoryLimit() { adaptMemoryLimitAbove(defaultMemory) }
 
 // fromStoreMemory replaces defaultMemory for a process that is both a node and its client.
 const fromStoreMemory = 576 << 20
+
+// mountMemory replaces it for a mount. With the program's own pages, that stays within what "everpage primary" leaves to it.
+const mountMemory = 200 << 20
 
 func adaptMemoryLimitAbove(least int64) {
 	limitMemory(max(least, neededMemory()))
@@ -30,7 +33,7 @@ func adaptMemoryLimitAbove(least int64) {
 	runtime.AddCleanup(garbage, adaptMemoryLimitAbove, least)
 }
 
-// neededMemory returns defaultMemory, or more if the garbage collector would otherwise take much of the CPU time.
+// neededMemory returns the limit below which the garbage collector would take much of the CPU time.
 //
 // The cost of a collection depends on the bytes that contain pointers. Caches and memtables have few, but the list of a
 // large page store's tables has many. Room for garbage in proportion to them keeps the cost of an allocation constant.
@@ -39,7 +42,7 @@ func neededMemory() int64 {
 	metrics.Read(samples)
 	live := int64(samples[0].Value.Uint64())
 	scanned := int64(samples[1].Value.Uint64())
-	return max(defaultMemory, live+2*scanned)
+	return live + 2*scanned
 }
 
 const (

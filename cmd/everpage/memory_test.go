@@ -10,7 +10,7 @@ func TestNeededMemory(t *testing.T) {
 	const size = 128 << 20
 	cache := make([]byte, size)
 	runtime.GC()
-	if got := neededMemory(); got != defaultMemory {
+	if got := neededMemory(); got > defaultMemory {
 		t.Errorf("with a cache of %d bytes, the limit is %d", size, got)
 	}
 	runtime.KeepAlive(cache)

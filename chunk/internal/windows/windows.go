@@ -106,7 +106,8 @@ func (s *Set) Covers(at pg.LSN) bool { return at <= s.ceiling }
 // choose returns the window that covers an LSN, and its highest LSN. That is a span if the chain is expected to go on beyond it.
 func (s *Set) choose(at, reach pg.LSN) (w *Window, top pg.LSN) {
 	i, last := s.index(at), s.index(reach)
-	if span := &s.spans[last]; i < last {
+	if i < last {
+		span := &s.spans[last]
 		if span.Iterator == nil {
 			span.Start = s.windows[last].Start
 		}
