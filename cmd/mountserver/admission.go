@@ -52,6 +52,7 @@ type wait struct {
 type occupancy struct {
 	tolerance
 	primary     bool
+	disposable  bool
 	last        outcome
 	segmentSize int64 // of the WAL; 0: not known yet
 
@@ -72,8 +73,9 @@ const (
 	checkpointDelay = 500 * time.Millisecond
 	// longestReplayDelay bounds that delay otherwise, because replay has to finish before a promotion.
 	longestReplayDelay = 10 * time.Second
-	// bufferedShare is the share of the limit that the kernel's buffers may add after their writers were slowed down.
-	bufferedShare = 7
+	// bufferedShare is the share of the limit that the kernel's buffers may add after their writers were slowed down. With
+	// pacedShare and reserveShare, it fits into what is left above bufferedFullAbove.
+	bufferedShare = 8
 )
 
 // admit returns how much longer a request must wait, unless the occupancy changes. The first case that fits decides.

@@ -35,9 +35,10 @@ const (
 
 // budget knows how much of its limit a mount uses.
 type budget struct {
-	limit    atomic.Int64
-	pressure chan struct{} // asks the evictor for a pass
-	cache    cacheSizer
+	limit      atomic.Int64
+	pressure   chan struct{} // asks the evictor for a pass
+	cache      cacheSizer
+	disposable bool
 
 	storage     atomic.Pointer[storage] // nil until the overlay is open
 	primary     atomic.Bool
@@ -57,8 +58,8 @@ type storage interface {
 	Activity() overlay.Activity
 }
 
-func newBudget(limit int64) *budget {
-	b := &budget{pressure: make(chan struct{}, 1)}
+func newBudget(limit int64, disposable bool) *budget {
+	b := &budget{disposable: disposable, pressure: make(chan struct{}, 1)}
 	b.limit.Store(limit)
 	b.cache.budget = b
 	b.cache.reserved.Store(cacheShare)
@@ -93,7 +94,10 @@ func (b *budget) used() int64 {
 
 // occupancy returns the present state.
 func (b *budget) occupancy() occupancy {
-	o := occupancy{primary: b.primary.Load(), last: b.outcome(), segmentSize: b.segmentSize.Load(), percent: b.share(1), used: b.used()}
+	o := occupancy{
+		primary: b.primary.Load(), disposable: b.disposable, last: b.outcome(),
+		segmentSize: b.segmentSize.Load(), percent: b.share(1), used: b.used(),
+	}
 	if s := b.storage.Load(); s != nil {
 		o.evicted = (*s).Activity().EvictedBytes
 	}

@@ -58,7 +58,7 @@ func newEvictor(t *testing.T, node fakeNode, role pageapi.MountRole) *evictor {
 	must(t, err)
 	t.Cleanup(func() { must(t, s.dir.Close()) })
 	s.reporter = newReporter(s)
-	s.budget = newBudget(s.Origin.Limit)
+	s.budget = newBudget(s.Origin.Limit, false)
 	s.budget.watch(s.dir)
 	return &evictor{server: s}
 }

@@ -22,22 +22,18 @@ const (
 // limiter turns the file operations of a server into requests, and delays them as admission.go says. It implements
 // fusefs.Limiter and fusefs.Reserver.
 type limiter struct {
-	budget     *budget
-	log        *slog.Logger
-	disposable bool
-	replay     replayWatch
-	segments   segmentWatch
-	writers    atomic.Int32 // of pages that are waiting
+	budget   *budget
+	log      *slog.Logger
+	replay   replayWatch
+	segments segmentWatch
+	writers  atomic.Int32 // of pages that are waiting
 
 	mu     sync.Mutex
 	waited map[waitReason]time.Duration // since the last report
 }
 
-func newLimiter(b *budget, disposable bool, log *slog.Logger) *limiter {
-	return &limiter{
-		budget: b, log: log, disposable: disposable,
-		replay: replayWatch{startup: map[uint32]bool{}}, waited: map[waitReason]time.Duration{},
-	}
+func newLimiter(b *budget, log *slog.Logger) *limiter {
+	return &limiter{budget: b, log: log, replay: replayWatch{startup: map[uint32]bool{}}, waited: map[waitReason]time.Duration{}}
 }
 
 // await returns when a request is admitted, or cancel is closed. It reports whether the request had to wait.
@@ -73,7 +69,7 @@ func (l *limiter) report(reason waitReason, delay time.Duration) {
 
 // Open implements fusefs.Limiter.
 func (l *limiter) Open(cancel <-chan struct{}, path string, pid uint32, writable bool) {
-	if segment, isSegment := segmentNameOf(path); isSegment && writable && l.disposable {
+	if segment, isSegment := segmentNameOf(path); isSegment && writable && l.budget.disposable {
 		if previous, isNew := l.segments.opening(segment); isNew {
 			l.await(cancel, request{operation: beginSegment, sincePrevious: time.Since(previous)})
 			l.segments.begun()

@@ -119,3 +119,19 @@ func TestOnlyALastingLossStrands(t *testing.T) {
 		}
 	})
 }
+
+func TestBufferedWritersWaitBeforeTheirBatches(t *testing.T) {
+	for percent, want := range map[int64]struct{ writer, batch bool }{80: {false, false}, 86: {true, false}, 94: {true, true}} {
+		synctest.Test(t, func(t *testing.T) {
+			b := newTestLimiter(1 << 30)
+			b.disposable = true
+			b.primary.Store(true)
+			watchFake(b).grow(b.share(percent) - b.used())
+			began := time.Now()
+			slowDown := b.WriteBack(tableFile, pg.BlockSize)
+			if batch := time.Since(began) > 0; batch != want.batch || slowDown != want.writer || b.Buffer(tableFile) != want.writer {
+				t.Errorf("at %d %%: the batch waits: %t; the writer does: %t", percent, batch, slowDown)
+			}
+		})
+	}
+}

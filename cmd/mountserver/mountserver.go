@@ -76,8 +76,8 @@ func Run(ctx context.Context, o Options) error {
 	var limit *budget
 	if o.Origin.Limit > 0 {
 		current, _ := overlay.ReadLimit(o.Overlay) // followLimit reports an error
-		limit = newBudget(cmp.Or(current, o.Origin.Limit))
-		o.Remote, o.Limiter = nodes, newLimiter(limit, o.Origin.IsDisposable(), o.Log)
+		limit = newBudget(cmp.Or(current, o.Origin.Limit), o.Origin.IsDisposable())
+		o.Remote, o.Limiter = nodes, newLimiter(limit, o.Log)
 	}
 	if r := o.Origin.Registration; r != nil {
 		o.Label = clone.MountLabel(r.ID, o.Mountpoint)

@@ -1,11 +1,12 @@
 package mountserver
 
 import (
-	"bytes"
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"os/exec"
+	"regexp"
 	"strconv"
 	"strings"
 	"syscall"
@@ -15,7 +16,7 @@ import (
 	"everpage/pageapi/overlay"
 )
 
-// This file follows the reloads of a server of "everpage primary", so that none admits a standby while page images are off.
+// This file follows the reloads of a server of "everpage primary", so that none allows a base backup while page images are off.
 
 // protectCopies turns page images on once the access rules may admit a standby. The reload that applies those also reads that.
 func (k *keeper) protectCopies() error {
@@ -40,15 +41,21 @@ func (k *keeper) Reading(p string, pid uint32) error {
 		if k.isPostmaster(pid) {
 			_ = os.WriteFile(k.Mountpoint+reloadedSuffix, []byte("\n"), 0o600) // then earlier settings count as in force
 		}
-	case p == "pg_hba.conf" && k.imagesPending.Load() && k.isPostmaster(pid):
-		// A reload applies no setting if one has a mistake, but goes on to the rules. If it cannot read them, it keeps the old ones.
+	case p != "pg_hba.conf" || !k.imagesPending.Load():
+	case k.isPostmaster(pid): // a reload goes on to the rules even if a mistake has kept it from applying any setting
 		if err := k.checkSettings(pid); err != nil {
-			return fmt.Errorf("a standby needs full_page_writes, which no reload turns on until the settings are corrected: %w", err)
+			k.Log.Warn("refusing base backups until the settings are reloaded without a mistake", "error", err)
+			return nil
 		}
 		k.imagesPending.Store(false)
+	case walSender.Match(titleOf(pid)): // it takes a base backup
+		return errors.New("a copy needs full_page_writes, which the last reload may not have turned on: " +
+			"correct the mistake in the settings that the server has logged, and reload again")
 	}
 	return nil
 }
+
+var walSender = regexp.MustCompile(`^postgres: (.*: )?walsender `)
 
 func (k *keeper) isPostmaster(pid uint32) bool {
 	lockFile, _ := overlay.ReadPIDFile(k.Overlay) // no server may be running
@@ -72,10 +79,7 @@ func (k *keeper) checkSettings(postmaster uint32) error {
 	if os.Geteuid() == 0 {
 		cmd.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: uint32(k.Owner), Gid: uint32(k.Group)}}
 	}
-	if out, err := cmd.CombinedOutput(); err != nil {
-		return fmt.Errorf("%w: %s", err, bytes.TrimSpace(out))
-	}
-	return nil
+	return cmd.Run()
 }
 
 // LastReload returns when the server of a mount point has last read its settings again, or the zero time.

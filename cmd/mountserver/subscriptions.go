@@ -24,9 +24,14 @@ var (
 	tableWorker = regexp.MustCompile(` sync \d`)
 )
 
+func titleOf(pid uint32) []byte {
+	title, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid)) // it may have exited
+	return title
+}
+
 // Admit implements fusefs.WALDisk.
 func (w *walDisk) Admit(ctx context.Context, pid uint32) error {
-	title, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid)) // it may have exited
+	title := titleOf(pid)
 	if !subscriptionWorker.Match(title) {
 		return nil
 	}

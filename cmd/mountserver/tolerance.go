@@ -6,6 +6,8 @@ import "time"
 // I/O, and reads no clock.
 
 const (
+	// bufferedFullAbove takes the place of fullAbove for the pages of a disposable mount, more of which are in the kernel's buffers.
+	bufferedFullAbove = 83
 	// writeRoom is the share of the limit that a primary may always write beyond what cannot be evicted.
 	writeRoom = fullAbove - behindAbove
 	// longestPageDelay bounds how long writes of pages are slowed down in vain.
@@ -32,7 +34,11 @@ type mark struct {
 // ceiling returns the size above which writes of pages are delayed. A primary cannot wait for a checkpoint or for the nodes, so it
 // gets more.
 func (o occupancy) ceiling() int64 {
-	ceiling := max(fullAbove*o.percent, o.excess())
+	full := fullAbove * o.percent
+	if o.disposable {
+		full = bufferedFullAbove * o.percent
+	}
+	ceiling := max(full, o.excess())
 	switch {
 	case !o.primary:
 		return ceiling

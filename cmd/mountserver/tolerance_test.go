@@ -20,8 +20,8 @@ type testLimiter struct {
 }
 
 func newTestLimiter(limit int64) testLimiter {
-	b := newBudget(limit)
-	return testLimiter{newLimiter(b, false, slog.New(slog.DiscardHandler)), b}
+	b := newBudget(limit, false)
+	return testLimiter{newLimiter(b, slog.New(slog.DiscardHandler)), b}
 }
 
 func (b testLimiter) resume(unevictable int64) {

@@ -85,25 +85,25 @@ func TestRuleForAStandbyTurnsImagesOn_Slow(t *testing.T) {
 	want(t, m.url(), showImages, "on")
 }
 
-func TestFailedReloadAdmitsNoStandby_Slow(t *testing.T) {
+func TestFailedReloadAllowsNoBaseBackup_Slow(t *testing.T) {
 	t.Parallel()
 	m := newManaged(t, 1)
 	c := m.create()
-	standbyIsAdmitted := func() (bool, string) {
-		url := strings.ReplaceAll(m.url(), "+", "%20") + "&replication=true"
-		out, err := exec.CommandContext(withPatience(t), filepath.Join(m.bin, "psql"), "-Xc", "IDENTIFY_SYSTEM", url).CombinedOutput()
+	url := strings.ReplaceAll(m.url(), "+", "%20")
+	backUp := func() (bool, string) {
+		out, err := exec.CommandContext(withPatience(t), filepath.Join(m.bin, "pg_basebackup"), "-c", "fast", "-D", t.TempDir(), "-d", url).CombinedOutput()
 		return err == nil, string(out)
 	}
 	m.asServer(c, "echo 'no_such_setting = 1' >>postgresql.conf; echo '"+standbyRule+"' >>pg_hba.conf")
 	m.must("select pg_reload_conf()")
 	want(t, m.url(), showImages, "off") // the postmaster accepts this login after its reload
-	if isAdmitted, _ := standbyIsAdmitted(); isAdmitted {
-		t.Fatal("a standby is admitted while page images are off")
+	if isTaken, out := backUp(); isTaken || !strings.Contains(out, "not permitted") {
+		t.Fatalf("the rules must apply, but allow no base backup while page images are off: %s", out)
 	}
 
 	m.asServer(c, "sed -i '$d' postgresql.conf")
 	m.must("select pg_reload_conf()")
-	eventually(t, "the standby is admitted", standbyIsAdmitted)
+	eventually(t, "the base backup succeeds", backUp)
 	want(t, m.url(), showImages, "on")
 }
 
