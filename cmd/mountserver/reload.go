@@ -42,6 +42,7 @@ func (k *keeper) Reading(p string, pid uint32) error {
 			_ = os.WriteFile(k.Mountpoint+reloadedSuffix, []byte("\n"), 0o600) // then earlier settings count as in force
 		}
 	case p != "pg_hba.conf" || !k.imagesPending.Load():
+		return nil
 	case k.isPostmaster(pid): // a reload goes on to the rules even if a mistake has kept it from applying any setting
 		if err := k.checkSettings(pid); err != nil {
 			k.Log.Warn("refusing base backups until the settings are reloaded without a mistake", "error", err)

@@ -120,7 +120,7 @@ func (d volatileDisk) open(name string, flag int, mode fs.FileMode) (file, error
 		return nil, err
 	}
 	if !strings.HasPrefix(name, "pg_wal/") {
-		f.disableReadAhead() // the mount's own would be applied twice, and fill the memory with the holes of evicted pages
+		f.disableReadAhead() // the kernel already reads ahead on the mount, and here would cache the holes of evicted pages
 	}
 	return volatileFile{f, d.fail}, nil
 }

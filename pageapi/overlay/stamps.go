@@ -8,7 +8,10 @@ import "everpage/wal/pg"
 // stamp is an LSN in units of stampUnit, without its high bits. 0 stands for an unknown one.
 type stamp uint16
 
-const stampUnit = 256 << 10
+const (
+	stampUnit = 256 << 10
+	stampSpan = stampUnit << 16 // after which stamps repeat
+)
 
 func stampOf(lsn pg.LSN) stamp { return stamp(lsn / stampUnit) }
 
@@ -32,6 +35,9 @@ func (u *pageUses) isLaterThan(block pg.BlockNumber, lsn pg.LSN) (isLater, isKno
 	defer u.mu.Unlock()
 	stamps := u.stamps[block-block%rangePages]
 	if stamps == nil || stamps[block%rangePages] == 0 {
+		return false, false
+	}
+	if u.newest >= lsn+stampSpan { // every page would seem later
 		return false, false
 	}
 	age := stampOf(u.newest) - stamps[block%rangePages]

@@ -20,6 +20,10 @@ func TestStampsTellWhichPagesAreLaterThanTheBase(t *testing.T) {
 			t.Errorf("block %d: later %t, known %t; want %v", block, isLater, isKnown, want)
 		}
 	}
+	u.add(0, base+1000*wrap) // as from a corrupt header
+	if _, isKnown := u.isLaterThan(1, base); isKnown {
+		t.Error("a page with an absurd LSN makes the others seem recent")
+	}
 	for block := range pg.BlockNumber(4) {
 		u.forget(block)
 	}
