@@ -49,6 +49,8 @@ func (s ancestryScene) delete(of *nodetest.Node, uri string) deletion {
 	s.Helper()
 	d := deletion{of: of, script: filepath.Join(s.TempDir(), "undo.sql")}
 	d.xid = mustQuery(s.T, uri, "with d as (delete from log where ctid = (select min(ctid) from log)) select pg_current_xact_id()::xid")
+	// A script is usually written after the server has logged something else, if only its running transactions.
+	mustQuery(s.T, uri, "select pg_logical_emit_message(true, '', '')")
 	d.lsn = mustQuery(s.T, uri, "select pg_current_wal_flush_lsn()")
 	of.Must(s, "rel", "size", "global/1262", "--lsn", d.lsn)
 	of.Must(s, s.undo(d, "--file", d.script)...)
@@ -80,9 +82,15 @@ func (s ancestryScene) script(what string, d deletion, uri string, allowed bool)
 		}
 		if written { // or else the next run would refuse to insert it again
 			mustQuery(s.T, uri, "delete from log where ctid = (select ctid from log order by age(xmin) limit 1)")
-			mustQuery(s.T, uri, "select count(pg_replication_origin_drop(roname)) from pg_replication_origin")
+			s.forgetUndos(uri)
 		}
 	}
+}
+
+// forgetUndos drops the origins by which a server remembers its undos.
+func (s ancestryScene) forgetUndos(uri string) {
+	s.Helper()
+	mustQuery(s.T, uri, "select count(pg_replication_origin_drop(roname)) from pg_replication_origin")
 }
 
 func TestUndoOnlyWhereItCommitted_Slow(t *testing.T) {
@@ -159,6 +167,7 @@ func testUndoServers(t *testing.T, major int) {
 	before := mustQuery(t, dev, "select count(*) + 1 from log")
 	n.Must(t, s.undo(d, "--apply", "--into", dev)...) // the primary's undo came after the fork
 	want(t, dev, "select count(*) from log", before)
+	s.forgetUndos(dev) // a copy that has an undo in the table must not fork before a script was written
 	inDev := s.delete(n.Source("devtrue"), dev)
 	s.script("the branch itself", inDev, dev, true)
 	s.script("a branch with the same fork", inDev, s.overtake(s.endpoint.branch(n, "create", "twin", "--xid", d.xid), inDev), false)
