@@ -25,7 +25,7 @@ func adaptMemoryLimit() { adaptMemoryLimitAbove(defaultMemory) }
 const fromStoreMemory = 576 << 20
 
 // mountMemory replaces it for a mount. With the program's own pages, that stays within what "everpage primary" leaves to it.
-const mountMemory = 200 << 20
+const mountMemory = 184 << 20
 
 func adaptMemoryLimitAbove(least int64) {
 	limitMemory(max(least, neededMemory()))

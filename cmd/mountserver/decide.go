@@ -36,6 +36,7 @@ type progress struct {
 	last       step // empty at first
 	move       step // the last one of the moves
 	moveFailed bool
+	reachedEnd bool        // of the WAL, by moveToLastWrite
 	sweep      sweepResult // of the last eviction
 	freed      int64       // by all of them
 }
@@ -103,6 +104,18 @@ func (s situation) mayMoveOn() bool { return !s.moveFailed && s.above(tightAbove
 // lastWritePays requires a primary's move to be able to free something, because it writes to the object store.
 func (s situation) lastWritePays() bool {
 	return !s.primary || s.used >= s.unevictable+moveShare*s.percent
+}
+
+// unevictableAfter returns the next pass's unevictable. A primary extends a relation with zeros, and may keep the page itself in its
+// buffers until the next checkpoint. Zeros have no LSN, so they seem covered, although only a move to the last write can free them.
+func (s situation) unevictableAfter() int64 {
+	switch {
+	case !s.covered:
+		return s.unevictable
+	case s.primary && !s.reachedEnd:
+		return min(s.unevictable, s.remaining())
+	}
+	return s.remaining()
 }
 
 // outcome returns how a pass has ended. The first case that fits decides.

@@ -147,3 +147,21 @@ func TestStepsOfAPass(t *testing.T) {
 		}
 	}
 }
+
+// Each pass finds fewer new pages than would make a move pay, and none with an LSN.
+func TestSlowGrowthByEmptyPagesMovesTheBase(t *testing.T) {
+	var unevictable int64
+	for used := int64(evictAbove); used <= behindAbove; used++ {
+		s := situation{primary: true, covered: true, percent: 1, used: used, usedBefore: used, unevictable: unevictable}
+		s.progress = progress{last: evictCold, move: moveToCheckpoint, sweep: ranOut}
+		if s.nextStep() == moveToLastWrite {
+			s.reachedEnd = true
+			if got := s.unevictableAfter(); got != used {
+				t.Errorf("%d %% remain after the move, but %d %% count as unevictable", used, got)
+			}
+			return
+		}
+		unevictable = s.unevictableAfter()
+	}
+	t.Error("the base has not moved")
+}

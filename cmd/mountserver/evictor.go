@@ -144,6 +144,7 @@ func (e *evictor) pass(ctx context.Context) (outcome, error) {
 			moveErr = e.move(ctx, s.last)
 			s.move = s.last
 			s.moveFailed = moveErr != nil
+			s.reachedEnd = s.reachedEnd || s.last == moveToLastWrite
 		case evictCold:
 			sweepErr = e.evictCold(ctx, &s)
 		case evictHot:
@@ -194,9 +195,7 @@ func (e *evictor) conclude(s situation, moveErr, sweepErr error) (outcome, error
 	case stalled:
 		return result, cmp.Or(sweepErr, moveErr)
 	}
-	if s.covered {
-		e.unevictable = s.remaining()
-	}
+	e.unevictable = s.unevictableAfter()
 	if s.covered || s.freed > 0 {
 		e.budget.tolerate(func(o *occupancy) { o.resume(e.unevictable) })
 	}
