@@ -106,8 +106,11 @@ func (s situation) lastWritePays() bool {
 	return !s.primary || s.used >= s.unevictable+moveShare*s.percent
 }
 
-// unevictableAfter returns the next pass's unevictable. A primary extends a relation with zeros, and may keep the page itself in its
-// buffers until the next checkpoint. Zeros have no LSN, so they seem covered, although only a move to the last write can free them.
+// unevictableAfter returns the bytes that count as unevictable after the pass.
+//
+// A primary extends a relation with zero pages, and may keep their contents in its buffers until the next checkpoint. Zero
+// pages have no LSN, so the base seems to cover them before it does. The count therefore rises only after a move to the
+// last write.
 func (s situation) unevictableAfter() int64 {
 	switch {
 	case !s.covered:
