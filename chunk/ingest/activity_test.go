@@ -17,11 +17,12 @@ import (
 	"everpage/wal/pg"
 )
 
-// fast makes each millisecond of the corpus a second, so that it lasts for many minutes.
+// fast dates each transaction by its LSN, so that the corpus lasts for many minutes however quickly it was recorded.
 func fast(rec *wal.Record, st *redo.ControlState, ch *redo.Changes) error {
+	const microsecondsPerByte = 100
 	err := redo.Extract(rec, st, ch)
 	for i := range ch.Transactions {
-		ch.Transactions[i].Time *= 1000
+		ch.Transactions[i].Time = pg.Timestamp(rec.End) * microsecondsPerByte
 	}
 	return err
 }
