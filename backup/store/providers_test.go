@@ -204,6 +204,32 @@ func TestRotatedKeys(t *testing.T) {
 	}
 }
 
+func TestRequestWaitsForTheIssuerOfKeys_Slow(t *testing.T) {
+	f := s3test.NewFake(t, func(http.ResponseWriter, *http.Request) bool { return false })
+	dir := t.TempDir()
+	// Its keys have always expired, and it fails once for each line of a file.
+	issuer := fmt.Sprintf(`#!/bin/sh
+[ -s %[1]s/failures ] && sed -i 1d %[1]s/failures && exit 1
+echo '{"Version": 1, "AccessKeyId": "a", "SecretAccessKey": "s", "Expiration": "2001-01-01T00:00:00Z"}'
+`, dir)
+	write := func(name, content string) {
+		if err := os.WriteFile(filepath.Join(dir, name), []byte(content), 0o700); err != nil {
+			t.Fatal(err)
+		}
+	}
+	write("issuer", issuer)
+	write("config", "[profile backup]\ncredential_process = "+filepath.Join(dir, "issuer")+"\n")
+	t.Setenv("AWS_CONFIG_FILE", filepath.Join(dir, "config"))
+	s := open(t, f.URL("bucket", "p")+"&profile=backup")
+	if err := s.Put(t.Context(), "object", store.Bytes([]byte("content"))); err != nil {
+		t.Fatal(err)
+	}
+	write("failures", strings.Repeat("\n", 8)) // more than a request has attempts
+	if _, err := s.Stat(t.Context(), "object"); err != nil {
+		t.Error(err)
+	}
+}
+
 func TestReviewBucket(t *testing.T) {
 	const glacier, noncurrent = "<Transition><Days>30</Days><StorageClass>GLACIER</StorageClass></Transition>", "<NoncurrentVersionExpiration><NoncurrentDays>7</NoncurrentDays></NoncurrentVersionExpiration>"
 	for _, c := range []struct{ versioning, prefix, action, want string }{

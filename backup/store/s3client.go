@@ -33,6 +33,8 @@ type connection struct {
 	slowUntil atomic.Int64 // Unix time; see slowMemory
 	hadKeys   atomic.Bool  // a request has succeeded
 
+	issuerAwaySince atomic.Pointer[time.Time] // nil while keys can be renewed
+
 	mu     sync.Mutex
 	client *s3.Client
 }
@@ -122,13 +124,41 @@ type credentialsError struct {
 
 func (e credentialsError) Error() string { return e.cause.Error() }
 
+// issuerWait is how long a request waits for the issuer of keys that have expired. The SDK's few attempts would end within
+// seconds, since each fails at once.
+const issuerWait = time.Minute
+
 // Retrieve implements aws.CredentialsProvider.
 func (c credentials) Retrieve(ctx context.Context) (aws.Credentials, error) {
 	keys, err := c.CredentialsProvider.Retrieve(ctx)
+	for err != nil && c.conn.awaitIssuer(ctx) {
+		keys, err = c.CredentialsProvider.Retrieve(ctx)
+	}
+	if err == nil {
+		c.conn.issuerAwaySince.Store(nil)
+	}
 	if err != nil && ctx.Err() == nil {
 		return keys, credentialsError{cause: err, renewal: c.conn.hadKeys.Load()}
 	}
 	return keys, err
+}
+
+// awaitIssuer pauses after a failed renewal, and reports whether to try again. Requests share the time of one outage, so that
+// they fail quickly once it lasts.
+func (c *connection) awaitIssuer(ctx context.Context) bool {
+	if !c.hadKeys.Load() {
+		return false
+	}
+	c.issuerAwaySince.CompareAndSwap(nil, new(time.Now()))
+	if since := c.issuerAwaySince.Load(); since != nil && time.Since(*since) >= issuerWait {
+		return false
+	}
+	select {
+	case <-time.After(time.Second):
+		return true
+	case <-ctx.Done():
+		return false
+	}
 }
 
 // call makes a request, and repeats it if it failed for a wrong region or outdated keys that could be corrected.
