@@ -67,7 +67,7 @@ func (s *spanFlags) flags(f *pflag.FlagSet, fromDefault string) {
 
 // targets returns the resolver of a command. holder names the command in its leases.
 func (g *globals) targets(c *pageapi.Client, holder string) *target.Resolver {
-	return &target.Resolver{Client: c, Timeout: g.timeout, Holder: holder, Messages: os.Stderr, Quiet: g.quiet}
+	return &target.Resolver{Client: c, Timeout: g.timeout, Holder: holder, Messages: os.Stderr, Quiet: g.quiet, ArchiveOnly: g.backup != nil}
 }
 
 // withTarget is withClient for a short request at a target. The request's timeout begins when the target is resolved.

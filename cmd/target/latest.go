@@ -10,6 +10,7 @@ import (
 
 	"everpage/cmd/internal/values"
 	"everpage/pageapi"
+	"everpage/wal/pg"
 )
 
 // lookUpCurrent is lookUp in a history that has every commit that returned before the Resolver was first used. It waits
@@ -50,6 +51,31 @@ func (r *Resolver) lookUpCurrent(ctx context.Context, s Spec) (Point, error) {
 		p.Warning = JoinNotes(p.Warning, stale)
 	}
 	return p, err
+}
+
+// ErrUnknownTime marks the refusal of a time up to which the history is not known to be complete.
+var ErrUnknownTime = errors.New("commits may be missing")
+
+// checkTimeIsKnown refuses a time after main's last commit, unless the primary has confirmed that none is missing. PostgreSQL's
+// recovery also fails if its WAL ends before the target.
+func (r *Resolver) checkTimeIsKnown(p Point) error {
+	last := p.LastCommit()
+	if !p.AtEnd || !p.Reading.At.After(last) || r.latest == nil || p.Branch != r.latest.Branch {
+		return nil
+	}
+	cause := r.latest.Stale
+	if r.ArchiveOnly {
+		cause = "the backup has no later commit"
+	}
+	if cause == "" {
+		return nil
+	}
+	known := ""
+	if !last.IsZero() {
+		known = fmt.Sprintf("the latest known time is '%s'; ", values.Time(pg.TimestampOf(last)))
+	}
+	return pageapi.Errorf(pageapi.Unavailable, "%w before %s, because %s; %sfor the latest state, use the target now",
+		ErrUnknownTime, values.Time(pg.TimestampOf(p.Reading.At)), cause, known)
 }
 
 // lookUpReplayed is lookUp after the replays that CatchUp does not cover: up to the fork of a lineage that the node

@@ -38,6 +38,8 @@ type Resolver struct {
 	// Provisional is for a take-over, which establishes the latest state later. It hardly waits for a silent primary, and
 	// omits the warning that this state may lack commits.
 	Provisional bool
+	// ArchiveOnly is for a backup without its cluster, which does not know whether the primary went on after its end.
+	ArchiveOnly bool
 
 	latest    *Point // of main, once a node has waited for the primary
 	omissions []string
@@ -77,6 +79,9 @@ func (r *Resolver) Resolve(ctx context.Context, s Spec) (Point, error) {
 		})
 	}
 	p, err := r.lookUpCurrent(ctx, s)
+	if err == nil && !s.boundsSpan {
+		err = r.checkTimeIsKnown(p)
+	}
 	if err == nil && p.Warning != "" {
 		fmt.Fprintln(r.Messages, "warning:", p.Warning)
 	}

@@ -30,6 +30,7 @@ func (r *Resolver) spanEnd(ctx context.Context, s SpanSpec) (span rowout.Span, e
 		spec = Text(s.To)
 	}
 	spec.Branch = s.Branch
+	spec.boundsSpan = true
 	last, err := r.resolveWithNote(ctx, spec)
 	if err != nil {
 		return span, err
@@ -85,6 +86,7 @@ func (r *Resolver) resolveSpan(ctx context.Context, s SpanSpec) (rowout.Span, er
 func (r *Resolver) resolveFrom(ctx context.Context, s SpanSpec, span *rowout.Span) error {
 	c, first := r.Client, Text(s.From)
 	first.Branch = strconv.FormatUint(uint64(span.Branch), 10)
+	first.boundsSpan = true
 	from, err := r.resolveWithNote(ctx, first)
 	if err == nil {
 		err = checkHistorySince(ctx, c, from.Position())

@@ -17,6 +17,9 @@ type Spec struct {
 	Branch   string
 	Before   bool
 	Anywhere bool // if Branch is empty, the target may be on any lineage
+
+	// A span reports what the history has between its bounds, and so needs no state as of either.
+	boundsSpan bool
 }
 
 // Text returns the Spec of a target that is written as one text.

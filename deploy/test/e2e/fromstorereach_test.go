@@ -97,9 +97,11 @@ func TestRangeOfASecondCopy_Slow(t *testing.T) {
 	n.Must(t, "backup", "copy", r.url)
 
 	idle := now()
-	words := strings.Fields(r.refuses(3, "this copy of the backup ends at", "--time", idle))
-	r.restores("a b", words[len(words)-2:]...)
-	r.run(3, "this copy of the backup ends at", nil, "prove", "--time", idle)
+	known := strings.Split(r.refuses(5, "the backup has no later commit", "--time", idle), "'")[1]
+	r.restores("a b", "--time", known)
+	r.run(5, "the backup has no later commit", nil, "prove", "--time", idle)
+	s.MustSQL(t, "postgres", "create table later ()")
+	n.Must(t, "backup", "now")
 	n.Must(t, "backup", "copy", r.url)
 	r.restores("a b", "--time", idle)
 

@@ -9,6 +9,7 @@ import (
 	"sync"
 	"syscall"
 	"testing"
+	"time"
 
 	"everpage/deploy/test/nodetest"
 	"everpage/deploy/test/pgtest"
@@ -135,6 +136,16 @@ func TestLatestHasEveryCommit_Slow(t *testing.T) {
 		refused(t, n, 0, notAsked, "changes", "--quiet")
 		refused(t, n, 3, notAsked, "lsn", "--xid", "99999")
 		mustBeCurrent(t, n, first, "lsn", "--xid", first)
+
+		dir := filepath.Join(t.TempDir(), "copy")
+		r := n.Run(t.Context(), "restore", dir, "--time", timeText(time.Now()))
+		if r.Code != 5 || !strings.Contains(r.Stderr, "commits may be missing") {
+			t.Fatalf("a restore to a time of which the node knows nothing: exit code %d\n%s", r.Code, r.Stderr)
+		}
+		known := strings.Split(r.Stderr, "'")[1]
+		n.Must(t, "restore", dir, "--time", known)
+		n.Must(t, "lsn", "--time", "now")
+		refused(t, n, 0, notAsked, "changes", "--to", timeText(time.Now()))
 	})
 }
 

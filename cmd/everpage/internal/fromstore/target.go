@@ -8,11 +8,9 @@ import (
 	"slices"
 	"strings"
 
-	"everpage/cmd/internal/values"
 	"everpage/cmd/node"
 	"everpage/cmd/target"
 	"everpage/pageapi"
-	"everpage/wal/pg"
 )
 
 // This file resolves targets. A recovered node serves what is intact, and merely warns of the rest, since its operator can
@@ -34,6 +32,9 @@ func (b *Backup) Resolve(ctx context.Context, r *target.Resolver, s target.Spec)
 	b.asked, _ = s.Parse() // r reports an invalid one
 	p, err := r.Resolve(ctx, s)
 	b.point = p
+	if errors.Is(err, target.ErrUnknownTime) && len(lossesAt(b.recovered, s, p)) > 0 {
+		err = nil // the loss is the cause, and is reported below
+	}
 	if err == nil && p.AtEnd && b.repeat.Root != nil && p.Branch == b.repeat.Root.Main { // its other lineages had ended
 		return p, pageapi.Errorf(pageapi.NotFound, "an earlier root ends before the target")
 	}
@@ -56,20 +57,7 @@ func (b *Backup) Resolve(ctx context.Context, r *target.Resolver, s target.Spec)
 	if stale := r.Staleness(); stale != "" && p.AtEnd {
 		return p, fmt.Errorf("%s; try again, or %s", stale, remedy)
 	}
-	return p, b.checkCopied(ctx, p, remedy)
-}
-
-// checkCopied refuses a time that follows both the last commit in a copy and its last update.
-func (b *Backup) checkCopied(ctx context.Context, p target.Point, remedy string) error {
-	if !p.AtEnd || !b.recovered.Root.IsCopy() || !p.Reading.At.After(p.LastCommit()) {
-		return nil
-	}
-	copied, err := b.recovered.Root.CopyTime(ctx, b.recovered.Store)
-	if err != nil || !p.Reading.At.After(copied) {
-		return err
-	}
-	return pageapi.Errorf(pageapi.NotFound, "the target is %s, but this copy of the backup ends at %s; %s",
-		values.Time(pg.TimestampOf(p.Reading.At)), values.Time(pg.TimestampOf(copied)), remedy)
+	return p, nil
 }
 
 // awaitBranch waits while a branch is being downloaded, which can take longer than any timeout.
