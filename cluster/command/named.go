@@ -56,6 +56,8 @@ type NamedBranch struct {
 	FailedRefresh RefreshFailure `json:",omitzero"`  // the last one since the branch was created or reset
 
 	Loss BranchLoss `json:",omitzero"` // requires fsm.BackupFormat
+
+	AcceptedFindings []string `json:",omitempty"` // of the masking, by their names; requires fsm.SenderFormat
 }
 
 // BranchLoss says that a recovery could not bring back all uploaded commits of a branch, and that nobody has accepted it.
@@ -74,6 +76,14 @@ func (b *NamedBranch) CheckComplete() error {
 		remedy = fmt.Sprintf(`"everpage branch restore %s latest" accepts the loss, and %s`, b.Name, remedy)
 	}
 	return fmt.Errorf("branch %q lacks commits, because it was recovered from a damaged backup: %s; %s", b.Name, b.Loss.Cause, remedy)
+}
+
+// CheckMaskIsCurrent returns an error with the remedy if a developer's branch has data of an earlier masking script.
+func (b *NamedBranch) CheckMaskIsCurrent() error {
+	if b.Restricted && b.Outdated {
+		return fmt.Errorf(`the data of branch %q predates the current masking script; run "everpage branch reset %[1]s latest"`, b.Name)
+	}
+	return nil
 }
 
 // Masking describes what remains of the values that a superuser's script has replaced.

@@ -94,7 +94,12 @@ func supersede(s *State, old, next *command.NamedBranch) {
 	if next.Masks() && (next.Init != old.Init || old.KeepLargeObjects && !next.KeepLargeObjects) {
 		s.Named = s.Named.with(
 			func(b *command.NamedBranch) bool { return s.Named.descends(b, old.Name) },
-			func(b *command.NamedBranch) { b.Outdated = true })
+			func(b *command.NamedBranch) {
+				b.Outdated = true
+				if b.Restricted && s.Format >= SenderFormat { // earlier entries must replay as they did
+					fence(b)
+				}
+			})
 	}
 }
 

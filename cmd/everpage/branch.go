@@ -193,7 +193,7 @@ func (f *branchFlags) printOpened(cmd *cobra.Command, b *pb.Branch, olderData []
 	}
 	if b.Unaccepted != "" {
 		fmt.Fprintf(cmd.ErrOrStderr(), "warning: these tables and columns were added after the script was accepted: %s; "+
-			`before developers can use the branch, change the script or run "everpage branch reset %s --accept %s"`+"\n", b.Unaccepted, b.Name, b.AcceptCode)
+			`before developers can use the branch, run "everpage branch reset %s --accept %s"`+"\n", b.Unaccepted, b.Name, b.AcceptCode)
 	}
 	if f.isDamaged(cmd.Context(), b) {
 		fmt.Fprintln(cmd.ErrOrStderr(), "warning:", clone.DamageNote)
@@ -271,8 +271,9 @@ passwords of all other roles are removed.
 
 --init runs an SQL script in the branch's database before anybody is let in, and again at each
 reset. If it fails, the branch is removed. After the script of an admin or a reader, the values
-that it has replaced are erased, so the script can mask data for developers. The command warns
-of columns that still have copies of a sample of those values.`,
+that it has replaced are erased, so the script can mask data for developers. The command fails if
+columns still have copies of a sample of those values, or if the script has changed no table. It
+then names these findings, which --accept permits for as long as the script stays the same.`,
 		Example: `  everpage branch create try-index --ttl 2d
   everpage branch create before-deploy --source billing '2 hours ago'
   everpage branch create staging --init mask.sql --dbname shop
@@ -339,6 +340,8 @@ of columns that still have copies of a sample of those values.`,
 	c.Flags().StringVar(&database, "database", "", "`name` of that database, as in other commands; it takes precedence over --dbname")
 	commandLineOnly(c.Flags(), "database")
 	c.Flags().BoolVar(&req.KeepLargeObjects, "keep-large-objects", false, keepLargeObjectsUsage)
+	c.Flags().StringArrayVar(&req.AcceptedFindings, "accept", nil, "`name` of a finding of the masking to permit, as a refusal has printed it; repeatable")
+	commandLineOnly(c.Flags(), "accept")
 	values.SpanVar(c.Flags(), &ttl, "ttl", "`duration` after which the branch expires, counted from its last reset (default: never)")
 	return c
 }

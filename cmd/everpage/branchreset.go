@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -16,9 +17,13 @@ import (
 	pb "everpage/pageapi/pagepb/everpage/v1"
 )
 
+// additionsCode matches the code of new tables and columns, and no name of a finding.
+var additionsCode = regexp.MustCompile(`^[0-9a-f]+$`)
+
 func newBranchReset(g *globals) *cobra.Command {
 	f, req := &branchFlags{globals: g}, &pb.ReplaceBranchInitRequest{Refresh: &pb.RefreshOptions{Beside: true}}
 	var script string
+	var accepted []string
 	c := &cobra.Command{
 		Use:   "reset NAME [TARGET]",
 		Short: "Discard the changes of a branch",
@@ -29,7 +34,8 @@ script runs again. Branches that were made from it keep their data.
 With the script of an admin or a reader, the new state is built beside the old one, which stays in
 use until the script has succeeded. If developers can reach the branch, the command stops at tables
 and columns that were added after the script was accepted. It names them, and prints a code for
---accept. A changed script is accepted for all that exists.
+--accept. It also stops at findings of the masking, as "branch create" does. A changed script closes
+the branches of developers until they are reset.
 
 ` + momentHelp,
 		Example: `  everpage branch reset pr-17
@@ -43,6 +49,13 @@ and columns that were added after the script was accepted. It names them, and pr
 				return usageError{errors.New("--keep-large-objects requires --init")}
 			} else if g.branch != "" {
 				return usageError{errors.New("a branch cannot change its parent; --branch can only select a lineage of it")}
+			}
+			for _, word := range accepted {
+				if additionsCode.MatchString(word) {
+					req.Refresh.Accept = word
+				} else {
+					req.Refresh.AcceptedFindings = append(req.Refresh.AcceptedFindings, word)
+				}
 			}
 			b, err := f.find(ctx, args)
 			if err == nil && f.at.hasTarget() {
@@ -86,7 +99,7 @@ and columns that were added after the script was accepted. It names them, and pr
 	c.Flags().Lookup("branch").Usage = "`number` of the parent's lineage that contains the target, or main"
 	c.Flags().StringVar(&script, "init", "", "`file` with SQL that replaces the branch's script")
 	c.Flags().BoolVar(&req.KeepLargeObjects, "keep-large-objects", false, keepLargeObjectsUsage+" (default: as before)")
-	c.Flags().StringVar(&req.Refresh.Accept, "accept", "", "`code` of the new tables and columns that developers may read, as a reset has printed it")
+	c.Flags().StringArrayVar(&accepted, "accept", nil, "`code` of new tables and columns, or name of a finding, as a refusal has printed it; repeatable")
 	commandLineOnly(c.Flags(), "init", "keep-large-objects", "accept") // a setting for "branch create" must not replace a script
 	f.endpointFlag(c)
 	abandonMountsFlag(c, &req.Force)

@@ -21,7 +21,7 @@ func reportOf(files []ConfigFile) pg.Report {
 func (c *Cluster) ConfigurationGaps() (notes []string) {
 	report := reportOf(c.Files)
 	switch c.FilesKnown {
-	case FilesOfBackup:
+	case FilesOfBackup, FilesRefused:
 		return []string{"the configuration files are those of the base backup: later changes by ALTER SYSTEM, an editor or pg_checksums are not in the copy"}
 	case SettingsKnown:
 		notes = append(notes, "the replication role may not read all of the primary's configuration, so pg_hba.conf, pg_ident.conf and settings that only "+

@@ -74,6 +74,7 @@ const (
 	SettingsKnown                    // settings are as of the LSN; other files may be older
 	AllFilesKnown                    // as of the LSN
 	LastFilesKnown                   // as last reported by the primary, which could not be asked again
+	FilesRefused                     // as of the base backup, although a primary was followed: it could never be asked
 )
 
 // Database is a database's directory in its default tablespace.

@@ -2,6 +2,7 @@ package pg
 
 import (
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 )
@@ -181,4 +182,23 @@ func ParseReport(content []byte) (r Report) {
 		}
 	}
 	return r
+}
+
+// WithoutCustomSettings removes the settings with a qualified name, such as app.secret, from a configuration file.
+func WithoutCustomSettings(path string, content []byte) []byte {
+	if path == ReportFile {
+		report := ParseReport(content)
+		report.Settings = slices.DeleteFunc(report.Settings, func(s ReportedSetting) bool { return strings.Contains(s.Name, ".") })
+		return report.Format()
+	}
+	if strings.HasPrefix(path, "pg_") || !strings.HasSuffix(path, ".conf") { // the name of a user map may have a dot
+		return content
+	}
+	kept := []byte{}
+	for line := range strings.Lines(string(content)) {
+		if name, _, ok := ParseSetting(line); !ok || !strings.Contains(name, ".") {
+			kept = append(kept, line...)
+		}
+	}
+	return kept
 }

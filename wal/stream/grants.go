@@ -57,7 +57,7 @@ func (p *Plan) grants(ctx context.Context, sql *Conn) error {
 	}
 	if len(n.Fix) > 0 {
 		n.State, n.Have = Advised, fmt.Sprintf("%d missing", len(n.Fix))
-		n.Why = "restores and clones may lack settings, and the SQL endpoint may be unable to apply pg_hba.conf. " +
+		n.Why = "restores and clones may lack settings, and the SQL endpoint admits the primary's roles only with --hba. " +
 			"Grant them in database " + quoteIdent(pg.Text(sql.database)) + "; attach with --dry-run for a script"
 	}
 	p.add(n)

@@ -50,7 +50,7 @@ func (c *Cluster) Branch(ctx context.Context, name string) (*sqlproxy.Branch, er
 	case b.State == "revoked":
 		found.Closed = fmt.Errorf("branch %q is closed because its owner's certificate was revoked", b.Name)
 	case b.Restricted && b.Outdated:
-		found.Closed = fmt.Errorf(`the history of branch %q predates the current masking script; run "everpage branch reset %[1]s latest"`, b.Name)
+		found.Closed = fmt.Errorf(`the data of branch %q predates the current masking script; run "everpage branch reset %[1]s latest"`, b.Name)
 	}
 	if found.Account = b.Name + "/" + b.Login; b.Restricted {
 		found.Account = "developer " + b.Owner

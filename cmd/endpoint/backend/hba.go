@@ -29,24 +29,34 @@ func (s *source) HBA(ctx context.Context, m sqlproxy.Moment) (*hba.Rules, error)
 	}
 	rules, err := hba.FromCluster(&state.Cluster)
 	known := state.Cluster.FilesKnown
-	readable := known == datadir.AllFilesKnown || known == datadir.LastFilesKnown
-	const advice = "; allow the replication role to read the primary's files, or specify rules with --hba FILE"
+	if today {
+		return s.currentRules(rules, known, err)
+	}
+	captured := known == datadir.AllFilesKnown || known == datadir.LastFilesKnown
+	if !captured || err != nil { // the rules that were in force then are not known
+		return nil, nil
+	}
+	return rules, nil
+}
+
+const hbaAdvice = `grant the attached role what "everpage attach --dry-run" lists, or specify rules with --hba FILE`
+
+// currentRules decides whether the stored rules may stand for the primary's. Those of an imported backup do, as they would
+// after its restore. Those of a base backup do not if the primary has run on.
+func (s *source) currentRules(rules *hba.Rules, known datadir.FilesKnown, err error) (*hba.Rules, error) {
 	switch {
-	case !today && (!readable || err != nil): // the rules that were in force then are not known
-		return nil, nil
-	case !today:
-	case errors.Is(err, hba.ErrNoFile):
-		s.warn("the primary's pg_hba.conf is not known, so every role with a password can log in from any address" + advice)
-		return nil, nil
+	case errors.Is(err, hba.ErrNoFile), known == datadir.SettingsKnown, known == datadir.FilesRefused:
+		const cause = "the primary's pg_hba.conf is not known"
+		s.warn(cause + ", so its roles cannot log in; " + hbaAdvice)
+		return nil, &hba.Refusal{Message: cause + "; " + hbaAdvice, Undecided: true}
 	case err != nil:
 		return nil, s.unusable("the primary's pg_hba.conf", err)
 	case known == datadir.LastFilesKnown:
 		s.warn("could not fetch the current pg_hba.conf from the primary, so the last known version applies; " +
 			"see the node's log for the cause, or specify rules with --hba FILE")
-	case !readable:
-		s.warn("the primary's current pg_hba.conf is not known, so the last known version applies" + advice)
 	case len(rules.Missing()) > 0:
-		s.warn("the primary's pg_hba.conf refers to " + strings.Join(rules.Missing(), ", ") + ", which could not be read, so clients that depend on it are refused" + advice)
+		s.warn("the primary's pg_hba.conf refers to " + strings.Join(rules.Missing(), ", ") +
+			", which could not be read, so clients that depend on it are refused; " + hbaAdvice)
 	default:
 		s.warn("")
 	}

@@ -3,14 +3,11 @@
 package branchserver
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"log/slog"
-	"maps"
 	"math/rand/v2"
-	"slices"
 	"sync"
 	"time"
 
@@ -225,15 +222,12 @@ func (h *Host) use(ctx context.Context, name string) (*server, error) {
 					s = other
 					break
 				}
-				if other.users == 0 && (s == nil || other.used.Before(s.used)) {
-					s = other
-				}
 			}
 			if s == nil {
 				h.mu.Unlock()
-				return nil, fmt.Errorf("%w: all %d at this endpoint have sessions that are in a transaction or were active in the last %s (--max-branches, --branch-idle)", ErrFull, h.Max, h.Idle)
+				return nil, fmt.Errorf("%w: all %d at this endpoint have an open transaction, a session that was active in the last %s, "+
+					"unlogged rows or settings of ALTER SYSTEM (--max-branches, --branch-idle)", ErrFull, h.Max, h.Idle)
 			}
-			s.stop(errSleep)
 		}
 		h.mu.Unlock()
 		select {
@@ -244,44 +238,10 @@ func (h *Host) use(ctx context.Context, name string) (*server, error) {
 	}
 }
 
-// evict stops the server whose sessions have been idle the longest, for at least Idle and outside a transaction. It
-// reports whether there was one.
-func (h *Host) evict(ctx context.Context) bool {
-	idle := map[*server]time.Duration{}
-	h.mu.Lock()
-	for _, s := range h.servers {
-		if d := s.idleFor(); d >= h.Idle && isClosed(s.ready) {
-			idle[s] = d
-		}
-	}
-	h.mu.Unlock()
-	for _, s := range slices.SortedFunc(maps.Keys(idle), func(a, b *server) int { return cmp.Compare(idle[b], idle[a]) }) {
-		busy := s.mayBeInTransaction(ctx)
-		h.mu.Lock()
-		if !busy && s.idleFor() >= idle[s] {
-			s.stop(errEvicted)
-		}
-		h.mu.Unlock()
-		if s.life.Err() != nil {
-			return true
-		}
-	}
-	return false
-}
-
 func (h *Host) release(s *server) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	s.users, s.used = s.users-1, time.Now()
-}
-
-// sleepIfIdle stops a server that has had no session for long enough.
-func (h *Host) sleepIfIdle(s *server) {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	if s.users == 0 && time.Since(s.used) >= h.Idle {
-		s.stop(errSleep)
-	}
 }
 
 // Close puts all branches to sleep. No call of Wake may be under way or follow.

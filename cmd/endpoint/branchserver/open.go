@@ -81,7 +81,10 @@ func (s *server) mask(ctx context.Context, req *pb.OpenBranchRequest) error {
 	b, config := s.granted.Branch, s.config.Load().Copy()
 	config.Database = b.Database
 	marked := b.Masking == pb.Masking_MASKING_ERASED && b.MaskedDatabase == b.Database // by an ancestor's script
-	notes, err := masking.Run(ctx, config, masking.Options{Major: s.writer.Major, Script: s.granted.Init, KeepLargeObjects: b.KeepLargeObjects || marked})
+	notes, err := masking.Run(ctx, config, masking.Options{
+		Major: s.writer.Major, Script: s.granted.Init, KeepLargeObjects: b.KeepLargeObjects || marked,
+		InheritsMask: marked, Accepted: s.granted.AcceptedFindings,
+	})
 	if err == nil {
 		req.Masking, req.Notes = pb.Masking_MASKING_ERASED, notes
 	}

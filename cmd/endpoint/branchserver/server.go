@@ -37,9 +37,7 @@ const (
 	quorumWait = 20 * time.Second
 	checkEvery = 250 * time.Millisecond
 	// sleepWait bounds each step of going to sleep. The cluster ends an epoch by itself whose endpoint is gone.
-	sleepWait = 10 * time.Second
-	// probeWait bounds the check for open transactions before an eviction.
-	probeWait      = 2 * time.Second
+	sleepWait      = 10 * time.Second
 	reconnectDelay = 10 * time.Millisecond
 )
 
@@ -65,6 +63,8 @@ type server struct {
 	writer    *clone.Writer
 	config    atomic.Pointer[pgconn.Config] // initialization may rename the superuser
 	serverLog *os.File
+
+	alteredSettings string // at the start; is set before ready
 
 	asking  sync.Mutex     // guards control
 	control *pgconn.PgConn // a replication connection, which is in no database's way
@@ -197,6 +197,12 @@ func (s *server) start(ctx context.Context) (_ *pgconn.PgConn, err error) {
 	if err != nil {
 		return nil, err
 	}
+	settings, err := session.Query(ctx, conn, readAlteredSettings)
+	if err != nil {
+		conn.Close(ctx)
+		return nil, err
+	}
+	s.alteredSettings = settings[0][0]
 	// Before the minor releases of May 2025, commits do not wait until the checkpointer has read the configuration.
 	const started = "SELECT FROM pg_stat_get_activity(NULL) WHERE backend_type = 'checkpointer' AND wait_event_type IN ('Activity', 'Timeout', 'IO')"
 	for {
@@ -233,23 +239,6 @@ func (s *server) touch() { s.active.Store(int64(time.Since(s.created))) }
 
 func (s *server) idleFor() time.Duration {
 	return time.Since(s.created) - time.Duration(s.active.Load())
-}
-
-// mayBeInTransaction returns false if no client is running a statement or has a transaction open. It reads the locks,
-// because pg_stat_activity.state depends on track_activities.
-func (s *server) mayBeInTransaction(ctx context.Context) bool {
-	s.probing.Lock() // concurrent probes would count each other
-	defer s.probing.Unlock()
-	ctx, cancel := context.WithTimeout(ctx, probeWait)
-	defer cancel()
-	conn, err := s.connect(ctx)
-	if err != nil {
-		return true
-	}
-	defer conn.Close(ctx)
-	rows, err := session.Query(ctx, conn, `SELECT FROM pg_lock_status() JOIN pg_stat_get_activity(NULL) USING (pid)
-		WHERE locktype = 'virtualxid' AND backend_type = 'client backend' AND pid <> pg_backend_pid()`)
-	return err != nil || len(rows) > 0
 }
 
 func (s *server) replicate(ctx context.Context, application string) (*pgconn.PgConn, error) {

@@ -82,6 +82,10 @@ func (r *run) noteChanged(ctx context.Context) error {
 	}
 	if len(changed) == 0 {
 		r.notes = append(r.notes, nothingChanged)
+		r.find(Unmasked, nothingChanged)
+	}
+	for _, name := range slices.Compact(slices.Sorted(slices.Values(undone))) {
+		r.find(name, "it has rolled back changes to "+name)
 	}
 	r.noteList("the script changed these tables", changed)
 	r.noteList(rolledBack, undone)

@@ -31,6 +31,17 @@ func (r *run) dropOrphanedFiles(ctx context.Context) error {
 	return err
 }
 
+// dropCustomSettings removes the settings with a qualified name from all roles and databases. Such settings often hold keys,
+// and any user can read them. It precedes the script, which may set values for development.
+func (r *run) dropCustomSettings(ctx context.Context) error {
+	if r.InheritsMask {
+		return nil
+	}
+	return session.Exec(ctx, r.conn, `UPDATE pg_db_role_setting
+			SET setconfig = ARRAY(SELECT s FROM unnest(setconfig) s WHERE strpos(split_part(s, '=', 1), '.') = 0);
+		DELETE FROM pg_db_role_setting WHERE setconfig = '{}'`)
+}
+
 func (r *run) rewriteTables(ctx context.Context) error {
 	tables, err := r.relations(ctx, "relkind = 'r' AND relnamespace <> 'pg_catalog'::regnamespace")
 	if err != nil {
@@ -42,7 +53,7 @@ func (r *run) rewriteTables(ctx context.Context) error {
 // valueCatalogs hold column values or credentials, so they are rewritten even if the script has not changed them.
 var valueCatalogs = []string{
 	"pg_catalog.pg_attribute", "pg_catalog.pg_attrdef", "pg_catalog.pg_statistic", "pg_catalog.pg_statistic_ext_data",
-	"pg_catalog.pg_authid", "pg_catalog.pg_subscription", "pg_catalog.pg_user_mapping",
+	"pg_catalog.pg_authid", "pg_catalog.pg_subscription", "pg_catalog.pg_user_mapping", "pg_catalog.pg_db_role_setting",
 }
 
 // eraseCatalogs removes credentials and statistics, except the statistics of unchanged catalogs that hold no values. It

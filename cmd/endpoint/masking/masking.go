@@ -1,5 +1,5 @@
 // Package masking runs an administrator's script in a database, and then erases the old values from the database's files.
-// It reports what the script has changed, and where copies of the old values are left.
+// It reports what the script has changed, and refuses a result with copies of the old values.
 // It needs a server without other clients. After an error, that server must be discarded.
 package masking
 
@@ -22,16 +22,19 @@ var ErrRefused = errors.New("the result of the --init script is refused")
 type Options struct {
 	Major            pg.Major
 	Script           string
-	KeepLargeObjects bool // do not mark the existing ones for RemoveLargeObjects
+	KeepLargeObjects bool     // do not mark the existing ones for RemoveLargeObjects
+	InheritsMask     bool     // the custom settings are those of an earlier script
+	Accepted         []string // the names of findings
 }
 
 // run is the state of Run.
 type run struct {
 	Options
-	config *pgconn.Config
-	conn   *pgconn.PgConn // its search path is pg_catalog; it evaluates no view and no index expression
-	owner  *ownerSession  // for the commands that do
-	notes  []string
+	config   *pgconn.Config
+	conn     *pgconn.PgConn // its search path is pg_catalog; it evaluates no view and no index expression
+	owner    *ownerSession  // for the commands that do
+	notes    []string
+	findings []finding
 
 	// Recorded before the script.
 	startLSN    string
@@ -55,7 +58,9 @@ func Run(ctx context.Context, config *pgconn.Config, o Options) (notes []string,
 		return nil, err
 	}
 	defer r.conn.Close(ctx)
-	if err := r.steps(ctx, r.configure, r.dropOrphanedFiles, r.markLargeObjects, r.takeSample, r.recordTables, r.recordNames, r.recordKeys); err != nil {
+	err = r.steps(ctx, r.configure, r.dropCustomSettings, r.dropOrphanedFiles, r.markLargeObjects, r.takeSample,
+		r.recordTables, r.recordNames, r.recordKeys)
+	if err != nil {
 		return nil, fmt.Errorf("could not prepare for the --init script: %w", err)
 	}
 	user := session.ForQuery(config, config.Database)
@@ -67,7 +72,8 @@ func Run(ctx context.Context, config *pgconn.Config, o Options) (notes []string,
 		return nil, err
 	}
 	defer r.owner.conn.Close(ctx)
-	err = r.steps(ctx, r.findWritten, r.noteChanged, r.rewriteTables, r.checkKeys, r.refreshViews, r.searchLeftovers, r.eraseCatalogs, r.analyze, r.switchWAL)
+	err = r.steps(ctx, r.findWritten, r.noteChanged, r.rewriteTables, r.checkKeys, r.refreshViews, r.searchLeftovers, r.checkFindings,
+		r.eraseCatalogs, r.analyze, r.switchWAL)
 	return r.notes, err
 }
 

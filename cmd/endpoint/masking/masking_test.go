@@ -13,6 +13,9 @@ import (
 	"everpage/deploy/test/pgtest"
 )
 
+// harmless are the findings that these scripts may have.
+var harmless = []string{Unmasked, "public.t"}
+
 func TestRun_Slow(t *testing.T) {
 	const (
 		major   = 18
@@ -70,7 +73,7 @@ func TestRun_Slow(t *testing.T) {
 				t.Fatal(err)
 			}
 			config.RuntimeParams = session.Params(major)
-			_, err = Run(t.Context(), config, Options{Major: major, Script: c.script, KeepLargeObjects: c.keep})
+			_, err = Run(t.Context(), config, Options{Major: major, Script: c.script, KeepLargeObjects: c.keep, Accepted: harmless})
 			if c.refusal != "" && errors.Is(err, ErrRefused) && strings.Contains(err.Error(), c.refusal) {
 				return
 			} else if c.refusal != "" || err != nil {
@@ -122,7 +125,7 @@ func TestChangedTablesAreNoted(t *testing.T) {
 			"the script changed these tables: public.p\n" + rolledBack + ": public.t"},
 		{`update p set a = 2; drop table "Dropped"; truncate emptied`, `the script changed these tables: public."Dropped", public.emptied, public.p`},
 	} {
-		notes, err := Run(t.Context(), config, Options{Major: major, Script: c.script})
+		notes, err := Run(t.Context(), config, Options{Major: major, Script: c.script, Accepted: harmless})
 		notes = slices.DeleteFunc(notes, func(note string) bool { return strings.HasPrefix(note, "did not search") })
 		if err != nil || strings.Join(notes, "\n") != c.want {
 			t.Errorf("%s: got %q, %v", c.script, notes, err)

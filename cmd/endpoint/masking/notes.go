@@ -8,7 +8,7 @@ import (
 	"everpage/wal/pg"
 )
 
-// The beginnings of the notes that are warnings. The cluster stores only the text of notes, and at most eight of them.
+// The beginnings of the notes on accepted findings. The cluster stores only the text of notes, and at most eight of them.
 const (
 	nothingChanged = "the script changed no table, so it has masked nothing"
 	rolledBack     = "the script rolled back changes to these tables"

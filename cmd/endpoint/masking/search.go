@@ -59,16 +59,24 @@ func (r *run) noteSearch(result leftover.Result) {
 	var failures []string
 	for table, reason := range result.Failed {
 		failures = append(failures, fmt.Sprintf("%s (%s)", table, reason))
+		r.find(table, fmt.Sprintf("the search for masked values failed in %s (%s)", table, reason))
+	}
+	for column, origins := range result.OfReplaced {
+		r.find(column, "values that it has masked are still in "+describeCopy(column, origins))
 	}
 	r.noteList(searchFailed, failures)
 	r.noteList(valuesLeft, describeCopies(result.OfReplaced))
 }
 
 func describeCopies(copies leftover.Copies) []string {
-	const maxOriginBytes = 80
 	var items []string
 	for column, origins := range copies {
-		items = append(items, fmt.Sprintf("%s (from %s)", column, joinWithin(slices.Sorted(maps.Keys(origins)), maxOriginBytes)))
+		items = append(items, describeCopy(column, origins))
 	}
 	return items
+}
+
+func describeCopy(column string, origins map[string]bool) string {
+	const maxOriginBytes = 80
+	return fmt.Sprintf("%s (from %s)", column, joinWithin(slices.Sorted(maps.Keys(origins)), maxOriginBytes))
 }

@@ -1,6 +1,7 @@
 package masking
 
 import (
+	"errors"
 	"fmt"
 	"os"
 	"slices"
@@ -29,8 +30,11 @@ func TestLeftoversAreNoted_Slow(t *testing.T) {
 				}
 				config.RuntimeParams = session.Params(major)
 				notes, err := Run(t.Context(), config, Options{Major: major, Script: c.script})
-				if err != nil {
-					t.Fatal(err)
+				if refused := errors.Is(err, ErrRefused); refused != (c.warning != "") || (err != nil && !refused) {
+					t.Fatalf("want a refusal only with a warning, which is %q, got: %v", c.warning, err)
+				}
+				if strings.Contains(strings.ToLower(fmt.Sprint(err)), "secret") {
+					t.Errorf("the refusal quotes a value: %v", err)
 				}
 				all := strings.ReplaceAll(strings.Join(notes, "\n"), "public.", "")
 				warnings := slices.DeleteFunc(strings.Split(all, "\n"), func(note string) bool { return !IsWarning(note) })

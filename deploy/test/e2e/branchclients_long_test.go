@@ -26,7 +26,7 @@ func TestBranchesUnderRealClients(t *testing.T) {
 	attach(t, n, s)
 	caughtUp(t, n, s)
 	d, forwarder := newEndpoint(t, n), newEndpoint(t, n)
-	d.branch(n, "create", "staging", "--init", scriptFile(t, "select 1"))
+	d.branch(n, "create", "staging", "--init", scriptFile(t, "select 1"), "--accept", "unmasked")
 	certificate := filepath.Join(t.TempDir(), "ci.pem")
 	n.Must(t, "cert", "issue", "ci", "--role", "developer", "--source", "staging", "--quota", "1", "--out", certificate)
 	pr := d.branch(n, "create", "pr-1", "--from", "staging", "--tls-cert", certificate)

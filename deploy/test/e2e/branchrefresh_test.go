@@ -75,8 +75,9 @@ func TestRefreshIsChecked_Slow(t *testing.T) {
 
 	production("insert into orders values (1, 'secret')", "create table events (day int, what text) partition by list (day)",
 		"create table events_1 partition of events for values in (1)", "insert into events values (1, 'secret')")
-	refused(t, n, 0, []string{"warning: the script changed no table"},
-		"branch", "create", "staging", "--endpoint", d.address(), "--init", scriptFile(t, "update orders set what = '' where false"))
+	create := []string{"branch", "create", "staging", "--endpoint", d.address(), "--init", scriptFile(t, "update orders set what = '' where false")}
+	refused(t, n, 1, []string{"the script changed no table", "--accept unmasked", "was not created"}, create...)
+	refused(t, n, 0, []string{"warning: the script changed no table"}, append(create, "--accept", "unmasked")...)
 	refused(t, n, 0, []string{"note: the script changed these tables: public.events, public.orders\n"}, refresh("--init", scriptFile(t, script))...)
 	staging := d.branch(n, "url", "staging")
 
@@ -104,7 +105,7 @@ func TestRefreshIsChecked_Slow(t *testing.T) {
 	n.Must(t, refresh()...)
 	want(t, staging, summary, "2 masked0")
 
-	// A code accepts only what was named with it, and the same script is no replacement.
+	// A code accepts only what was named with it, and a script accepts nothing.
 	production("insert into orders values (3, 'secret')", "alter table orders add ship_to text")
 	code = mustName(t, n, 1, "public.orders.ship_to", refresh()...)
 	if err := connectTo(t, s.URI("shop")).Exec(t.Context(), "begin; table events").Close(); err != nil {
@@ -115,7 +116,7 @@ func TestRefreshIsChecked_Slow(t *testing.T) {
 	production("create table \"Old\ncopy\" as table orders")
 	const additions = `public."Old\x0acopy", public.events_1, public.orders.ship_to`
 	mustName(t, n, 1, additions, refresh("--accept", code)...)
-	mustName(t, n, 1, additions, refresh("--init", scriptFile(t, script))...)
+	code = mustName(t, n, 1, additions, refresh("--init", scriptFile(t, script+";"))...)
 	wantFault(additions)
 	for _, who := range []string{developer, certificate("monitor", "--role", "status")} {
 		if r := n.Run(t.Context(), "branch", "list", "-o", "json", who); r.Code != 0 || strings.Contains(r.Stdout+r.Stderr, "ship_to") {
@@ -126,7 +127,7 @@ func TestRefreshIsChecked_Slow(t *testing.T) {
 	// A script that fails leaves the branch, its script and its sessions alone.
 	session := connectTo(t, staging)
 	refused(t, n, 1, []string{`branch "staging" could not be initialized`, "division by zero", "keeps its data"},
-		refresh("--init", scriptFile(t, "update orders set what = 1 / 0"))...)
+		refresh("--init", scriptFile(t, "update orders set what = 1 / 0"), "--accept", code)...)
 	wantFault("its script failed")
 	if err := session.Ping(t.Context()); err != nil {
 		t.Errorf("a session on the old state: %v", err)
@@ -134,12 +135,55 @@ func TestRefreshIsChecked_Slow(t *testing.T) {
 	want(t, d.branch(n, "reset", "pr", "latest", developer), summary, "2 masked0")
 	mustName(t, n, 1, additions, refresh()...)
 
-	n.Must(t, refresh("--init", scriptFile(t, script+"; drop table \"Old\ncopy\", events_1"))...)
+	n.Must(t, refresh("--init", scriptFile(t, script+"; drop table \"Old\ncopy\", events_1"), "--accept", code)...)
 	n.Must(t, refresh()...)
 	wantFault("")
-	want(t, pr, summary, "2 masked0")
+	queryFails(t, pr, summary, "predates the current masking script")
 	want(t, d.branch(n, "reset", "pr", "latest", developer), summary, "3 masked0")
 	if list := branchList(t, n); len(list) != 2 {
 		t.Errorf("the branches are %+v", list)
 	}
+}
+
+func TestFindingsOfTheMaskingStopARefresh_Slow(t *testing.T) {
+	t.Parallel()
+	n := newNode(t)
+	s := shopPrimary(t, n)
+	d := newEndpoint(t, n)
+	s.MustSQL(t, "shop", "create table people as select id, 'person' || id || '@mail.example' as email from generate_series(1, 50) id",
+		`create table "Sign-ins" (claims jsonb)`, "set app.key = ''", "alter system set app.key = 'secret'", "select pg_reload_conf()",
+		"alter database shop set app.salt = 'secret'", "alter database shop set work_mem = '5MB'")
+	caughtUp(t, n, s)
+	const script = "update people set email = id || '@masked.example'"
+	staging := d.branch(n, "create", "staging", "--init", scriptFile(t, script))
+	certificate := filepath.Join(t.TempDir(), "ci.pem")
+	n.Must(t, "cert", "issue", "ci", "--role", "developer", "--source", "staging", "--out", certificate)
+	pr := d.branch(n, "create", "pr", "--from", "staging", "--tls-cert", certificate)
+	for _, uri := range []string{staging, pr, pr + "@now"} {
+		want(t, uri, "select concat(current_setting('app.key', true), current_setting('app.salt', true), current_setting('work_mem'))", "5MB")
+	}
+	want(t, d.branch(n, "create", "unmasked"), "select current_setting('app.key') || current_setting('app.salt')", "secretsecret")
+
+	s.MustSQL(t, "shop", `insert into "Sign-ins" select jsonb_build_object('email', email) from people`)
+	caughtUp(t, n, s)
+	const column = `public."Sign-ins".claims`
+	const copies = `select count(*) from "Sign-ins"`
+	refresh := []string{"branch", "reset", "staging", "latest", "--endpoint", d.address()}
+	refused(t, n, 1, []string{"--accept '" + column + "'", "keeps its data"}, refresh...)
+	want(t, staging, copies, "0")
+	if faults := maskingFaults(t, n); !strings.Contains(faults, "unmasked values") {
+		t.Errorf("doctor reports %q", faults)
+	}
+	n.Must(t, append(refresh, "--accept", column)...)
+	n.Must(t, refresh...)
+	want(t, staging, copies, "50")
+
+	// Another script needs its own acceptance, and ends the sessions of developers on older data.
+	session := connectTo(t, pr)
+	refused(t, n, 1, []string{column}, append(refresh, "--init", scriptFile(t, script+";"))...)
+	noError(t, session.Ping(t.Context()))
+	n.Must(t, append(refresh, "--init", scriptFile(t, script+`; truncate "Sign-ins"`))...)
+	eventually(t, "the session is terminated", func() (bool, string) { return session.Ping(t.Context()) != nil, "" })
+	queryFails(t, pr, copies, "predates the current masking script")
+	want(t, d.branch(n, "reset", "pr", "latest", "--tls-cert", certificate), copies, "0")
 }

@@ -84,3 +84,25 @@ func TestBranchSessions_Slow(t *testing.T) {
 	}
 	want(t, dev, "table kept", "1")
 }
+
+func TestUnloggedRowsKeepABranchAwake_Slow(t *testing.T) {
+	t.Parallel()
+	n := newNode(t)
+	shopPrimary(t, n)
+	d := newEndpoint(t, n, "--max-branches", "1", "--branch-idle", "1ms")
+	dev, next := d.branch(n, "create", "dev"), d.branch(n, "create", "next")
+	other := withLogin(dev, "branch_dev", "postgres")
+	nextWakes := func() (bool, string) {
+		_, err := pgtest.Query(t.Context(), next, "select 1")
+		return err == nil, fmt.Sprint(err)
+	}
+
+	mustQuery(t, other, "create unlogged table staged as select generate_series(1, 1000)")
+	queryFails(t, next, "select", "unlogged rows")
+	want(t, other, "select count(*) from staged", "1000")
+	mustQuery(t, other, "truncate staged")
+	eventually(t, "the branch makes room", nextWakes)
+
+	mustQuery(t, dev, "alter system set work_mem = '7MB'")
+	queryFails(t, next, "select", "ALTER SYSTEM")
+}

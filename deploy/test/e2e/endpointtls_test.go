@@ -20,7 +20,7 @@ func TestEndpointCanBeVerified_Slow(t *testing.T) {
 	attach(t, n, s)
 	reader, readerFile := limitedCertificate(t, n, "reader")
 	d := newEndpoint(t, n, "--sql-require-tls", "--sql-host", "branches.example", "--node-cert", readerFile)
-	plain := d.branch(n, "create", "PR-17", "--database", "postgres", "--init", scriptFile(t, "select 1"))
+	plain := d.branch(n, "create", "PR-17", "--database", "postgres", "--init", scriptFile(t, "select 1"), "--accept", "unmasked")
 	queryFails(t, plain+"?sslmode=disable", "select", "requires TLS")
 
 	rootCert := filepath.Join(dirOfServer(t, s, "/var/tmp"), "a b&c", "ca.crt")

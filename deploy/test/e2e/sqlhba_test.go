@@ -106,7 +106,7 @@ func testPrimaryHBA(t *testing.T, n *nodetest.Node, s *pgtest.Server, p sqlProxy
 	})
 }
 
-// Where the node may not read the primary's files, the rules of the base backup apply, or those of --hba.
+// Where the node may not read the primary's files, only the rules of --hba admit its roles.
 func TestSQLWithoutPrimaryHBA(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)
@@ -127,12 +127,16 @@ func TestSQLWithoutPrimaryHBA(t *testing.T) {
 		t.Errorf("no warning names --hba:\n%s", p.log())
 	}
 	expect(p, "ann", "28000")
+	expect(p, "bob", "28000") // the base backup's rules admit it, but the primary may have others by now
+
+	file := filepath.Join(t.TempDir(), "hba.conf")
+	writeForServer(t, file, "host replication all all trust")
+	p = startSQLProxy(t, n, h, "--hba", file)
 	expect(p, "bob", "ok")
 	expect(p, "bob", "28P01", "password=wrong") // although the line says trust
 	expect(p, "later", "ok")
 	expect(p, "later", "22023", "options=--everpage.at=then")
 
-	file := filepath.Join(t.TempDir(), "hba.conf")
 	writeForServer(t, file, "host replication ann")
 	refused(t, n, 2, []string{"--hba", "line 1"}, "sql", "--hba", file, "--clones", h.Dir)
 	writeForServer(t, file, "hostssl replication ann all md5\nhost replication bob all ldap ldapserver=x ldapprefix=y")

@@ -115,7 +115,7 @@ func OlderDataWarning(names []string) string {
 	if len(names) == 0 {
 		return ""
 	}
-	return "warning: these branches still have older data: " + strings.Join(names, ", ") +
+	return "warning: these branches still have older data, and those of developers are closed: " + strings.Join(names, ", ") +
 		`; remove them, or run "everpage branch reset NAME latest" in this order` + "\n"
 }
 

@@ -232,6 +232,9 @@ func (s *Service) CreateBranch(ctx context.Context, r *pb.CreateBranchRequest) (
 	if err := checkScript(&c.NamedBranch); err != nil {
 		return nil, err
 	}
+	if err := s.acceptFindings(ctx, &c.NamedBranch, r.AcceptedFindings); err != nil {
+		return nil, err
+	}
 	if id != r.Name {
 		c.Label, err = r.Name, s.RequireRestoreFormat(ctx, "use such a branch name")
 	} else if c.KeepLargeObjects {

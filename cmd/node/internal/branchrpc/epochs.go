@@ -18,7 +18,7 @@ import (
 // maxEndpoint and maxInitFailure bound the strings from a SQL endpoint that the cluster stores, in bytes.
 const (
 	maxEndpoint    = 300
-	maxInitFailure = 1000
+	maxInitFailure = 4000
 )
 
 // maxInitNotes bounds the number of notes that a branch stores, and maxInitNote the bytes of each.
@@ -39,6 +39,8 @@ func (s *Service) WakeBranch(ctx context.Context, r *pb.WakeBranchRequest) (*pb.
 			return nil, status.Errorf(codes.OutOfRange, "branch %q is closed, because the certificate of %s was revoked", b.Name, b.Owner)
 		case b.Expired(time.Now().UnixMicro()):
 			return nil, status.Errorf(codes.OutOfRange, `branch %q expired at %s; "everpage branch reset %[1]s" starts it again`, b.Name, time.UnixMicro(b.ExpiresUS).UTC().Format(time.DateTime+" MST"))
+		case b.CheckMaskIsCurrent() != nil:
+			return nil, status.Error(codes.OutOfRange, b.CheckMaskIsCurrent().Error())
 		case b.Failure != "":
 			return nil, status.Errorf(codes.OutOfRange, "branch %q could not be initialized: %s", b.Name, b.Failure)
 		case b.CheckComplete() != nil:
@@ -65,7 +67,7 @@ func (s *Service) awake(b *command.NamedBranch, e *command.Epoch, r *pb.WakeBran
 	}
 	resp.BaseLsn, resp.Timeline = uint64(e.Base), b.Timeline
 	if b.Opened == 0 {
-		resp.Init = b.Init
+		resp.Init, resp.AcceptedFindings = b.Init, b.AcceptedFindings
 	}
 	for _, id := range e.Acceptors {
 		resp.Acceptors = append(resp.Acceptors, &pb.Acceptor{Node: id, Address: s.Cluster.PageAddress(id)})

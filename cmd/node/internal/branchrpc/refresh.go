@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/rand"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -16,6 +17,7 @@ import (
 	"everpage/pageapi"
 	"everpage/pageapi/datadir"
 	pb "everpage/pageapi/pagepb/everpage/v1"
+	"everpage/wal/pg"
 )
 
 // A refresh is the reset of a branch that has a superuser's script. No list of the accepted tables and columns is stored:
@@ -26,6 +28,12 @@ const recordedAdditions = 5
 
 // refresh carries out the reset c of b, unless developers would get tables or columns that nobody has accepted.
 func (s *Service) refresh(ctx context.Context, b *command.NamedBranch, c *command.PutNamedBranch, o *pb.RefreshOptions) (*pb.Branch, error) {
+	if c.Init != b.Init {
+		c.AcceptedFindings = nil
+	}
+	if err := s.acceptFindings(ctx, &c.NamedBranch, o.GetAcceptedFindings()); err != nil {
+		return nil, err
+	}
 	added, err := s.additions(ctx, b, c)
 	if err != nil {
 		failure := command.RefreshFailure{Reason: "its tables and columns could not be read"}
@@ -42,6 +50,11 @@ func (s *Service) refresh(ctx context.Context, b *command.NamedBranch, c *comman
 		}
 		return nil, s.refuseRefresh(ctx, b, failure, why)
 	}
+	if c.Init != b.Init && s.Cluster.State().AllKnow(fsm.SenderFormat) { // it ends the sessions of developers on the old data
+		if err := s.requireFormat(ctx, fsm.SenderFormat, "replace a masking script"); err != nil {
+			return nil, err
+		}
+	}
 	needsFormat := o.GetBeside() || added.Count() > 0
 	if !needsFormat || !s.Cluster.State().AllKnow(fsm.OperationsFormat) {
 		return s.put(ctx, c)
@@ -56,11 +69,27 @@ func (s *Service) refresh(ctx context.Context, b *command.NamedBranch, c *comman
 	return s.put(ctx, c)
 }
 
+// maxFindingBytes bounds the names of the findings that are accepted for a branch.
+const maxFindingBytes = 32 << 10
+
+// acceptFindings adds to the findings with which a branch's masking may end.
+func (s *Service) acceptFindings(ctx context.Context, b *command.NamedBranch, names []string) error {
+	if len(names) == 0 {
+		return nil
+	}
+	all := slices.Compact(slices.Sorted(slices.Values(slices.Concat(b.AcceptedFindings, names))))
+	switch {
+	case !b.Masks():
+		return status.Error(codes.InvalidArgument, "--accept requires --init, and does not apply to a developer's branch")
+	case len(strings.Join(all, "")) > maxFindingBytes:
+		return status.Error(codes.InvalidArgument, "the names for --accept are longer than "+pg.FormatSize(maxFindingBytes))
+	}
+	b.AcceptedFindings = all
+	return s.requireFormat(ctx, fsm.SenderFormat, "use --accept")
+}
+
 // additions returns the tables and columns that the reset c would give b, and that were not accepted for its script.
 func (s *Service) additions(ctx context.Context, b *command.NamedBranch, c *command.PutNamedBranch) (command.Additions, error) {
-	if c.Init != b.Init { // a new script is accepted for all that exists
-		return command.Additions{}, nil
-	}
 	last := s.Cluster.State().Named.LastMasked(b.Name)
 	if last != nil && last.Parent == c.Parent && last.Fork == c.Fork {
 		return last.Unaccepted, nil
@@ -68,6 +97,9 @@ func (s *Service) additions(ctx context.Context, b *command.NamedBranch, c *comm
 	after, err := s.columnsAtFork(ctx, &c.NamedBranch)
 	if err != nil {
 		return command.Additions{}, err
+	}
+	if last == nil && c.Init != b.Init { // the first script is accepted for all that exists
+		return command.Additions{}, nil
 	}
 	if last == nil {
 		return columns.Added(nil, after, command.Additions{}), nil
@@ -96,7 +128,7 @@ func (s *Service) columnsAtFork(ctx context.Context, b *command.NamedBranch) (co
 func unacceptedError(name string, added command.Additions) error {
 	return fmt.Errorf("branch %q was not refreshed, because developers can reach it, and these tables and columns were added "+
 		"after its script was accepted: %s\n"+
-		"if they need masking, add --init with a changed script; if developers may read them as the script leaves them, add --accept %s",
+		"if they need masking, add --init with a changed script; once developers may read what the script leaves, add --accept %s",
 		name, added.List(command.MaxAdditions), added.Code())
 }
 
@@ -155,7 +187,7 @@ func (s *Service) EndRefresh(ctx context.Context, r *pb.EndRefreshRequest) (*pb.
 		return nil, canceled(b.Name)
 	}
 	if r.Failed {
-		failure := command.RefreshFailure{Reason: "its script failed, could not be run or was interrupted"}
+		failure := command.RefreshFailure{Reason: "its script failed, left unmasked values, could not be run or was interrupted"}
 		if err := s.failRefresh(ctx, b.Name, hidden.Name, failure); err != nil {
 			return nil, err
 		}

@@ -469,7 +469,11 @@ var objectReaders = map[redo.MetaKind]func(c *datadir.Cluster, id [2]uint32, val
 // configFiles adds the configuration files.
 func (p *pages) configFiles(c *datadir.Cluster, at pageapi.Position, current bool) error {
 	files, known, partly, err := p.files(at.Branch, at.LSN)
+	named := p.state().Named.Number(at.Branch)
 	for _, f := range files {
+		if named != nil && named.Masked {
+			f.Content = pg.WithoutCustomSettings(f.Path, f.Content)
+		}
 		c.Files = append(c.Files, datadir.ConfigFile{Path: f.Path, Mode: fs.FileMode(f.Mode), Content: f.Content})
 	}
 	switch {
@@ -479,6 +483,8 @@ func (p *pages) configFiles(c *datadir.Cluster, at pageapi.Position, current boo
 		c.FilesKnown = datadir.AllFilesKnown
 	case known:
 		c.FilesKnown = datadir.LastFilesKnown
+	case p.state().Follow.Kind != pg.KindReplay:
+		c.FilesKnown = datadir.FilesRefused
 	}
 	return err
 }

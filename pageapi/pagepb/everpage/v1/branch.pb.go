@@ -444,6 +444,7 @@ type CreateBranchRequest struct {
 	Init             string                 `protobuf:"bytes,4,opt,name=init,proto3" json:"init,omitempty"`         // SQL
 	TtlSeconds       uint64                 `protobuf:"varint,5,opt,name=ttl_seconds,json=ttlSeconds,proto3" json:"ttl_seconds,omitempty"`
 	KeepLargeObjects bool                   `protobuf:"varint,6,opt,name=keep_large_objects,json=keepLargeObjects,proto3" json:"keep_large_objects,omitempty"`
+	AcceptedFindings []string               `protobuf:"bytes,7,rep,name=accepted_findings,json=acceptedFindings,proto3" json:"accepted_findings,omitempty"` // of the masking, by the names that its refusal has
 	unknownFields    protoimpl.UnknownFields
 	sizeCache        protoimpl.SizeCache
 }
@@ -518,6 +519,13 @@ func (x *CreateBranchRequest) GetKeepLargeObjects() bool {
 		return x.KeepLargeObjects
 	}
 	return false
+}
+
+func (x *CreateBranchRequest) GetAcceptedFindings() []string {
+	if x != nil {
+		return x.AcceptedFindings
+	}
+	return nil
 }
 
 type ResetBranchRequest struct {
@@ -661,10 +669,11 @@ type RefreshOptions struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Leave the branch as it is, and return a hidden one, which has Branch.refreshes. The caller connects to that, so that the
 	// script runs, and then calls EndRefresh. A cluster with older nodes resets the branch itself instead.
-	Beside        bool   `protobuf:"varint,1,opt,name=beside,proto3" json:"beside,omitempty"`
-	Accept        string `protobuf:"bytes,2,opt,name=accept,proto3" json:"accept,omitempty"` // the code of the new tables and columns, from a refusal or from Branch.accept_code
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Beside           bool     `protobuf:"varint,1,opt,name=beside,proto3" json:"beside,omitempty"`
+	Accept           string   `protobuf:"bytes,2,opt,name=accept,proto3" json:"accept,omitempty"`                                             // the code of the new tables and columns, from a refusal or from Branch.accept_code
+	AcceptedFindings []string `protobuf:"bytes,3,rep,name=accepted_findings,json=acceptedFindings,proto3" json:"accepted_findings,omitempty"` // as in CreateBranchRequest; earlier ones stay accepted while the script is the same
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *RefreshOptions) Reset() {
@@ -709,6 +718,13 @@ func (x *RefreshOptions) GetAccept() string {
 		return x.Accept
 	}
 	return ""
+}
+
+func (x *RefreshOptions) GetAcceptedFindings() []string {
+	if x != nil {
+		return x.AcceptedFindings
+	}
+	return nil
 }
 
 type EndRefreshRequest struct {
@@ -1108,12 +1124,13 @@ type WakeBranchResponse struct {
 	Branch *Branch                `protobuf:"bytes,1,opt,name=branch,proto3" json:"branch,omitempty"`
 	Epoch  uint64                 `protobuf:"fixed64,2,opt,name=epoch,proto3" json:"epoch,omitempty"`
 	// The rest is set only for the caller's own epoch.
-	BaseLsn       uint64      `protobuf:"varint,3,opt,name=base_lsn,json=baseLsn,proto3" json:"base_lsn,omitempty"`
-	Timeline      uint32      `protobuf:"varint,4,opt,name=timeline,proto3" json:"timeline,omitempty"`
-	Acceptors     []*Acceptor `protobuf:"bytes,5,rep,name=acceptors,proto3" json:"acceptors,omitempty"`
-	Init          string      `protobuf:"bytes,6,opt,name=init,proto3" json:"init,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	BaseLsn          uint64      `protobuf:"varint,3,opt,name=base_lsn,json=baseLsn,proto3" json:"base_lsn,omitempty"`
+	Timeline         uint32      `protobuf:"varint,4,opt,name=timeline,proto3" json:"timeline,omitempty"`
+	Acceptors        []*Acceptor `protobuf:"bytes,5,rep,name=acceptors,proto3" json:"acceptors,omitempty"`
+	Init             string      `protobuf:"bytes,6,opt,name=init,proto3" json:"init,omitempty"`
+	AcceptedFindings []string    `protobuf:"bytes,7,rep,name=accepted_findings,json=acceptedFindings,proto3" json:"accepted_findings,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *WakeBranchResponse) Reset() {
@@ -1186,6 +1203,13 @@ func (x *WakeBranchResponse) GetInit() string {
 		return x.Init
 	}
 	return ""
+}
+
+func (x *WakeBranchResponse) GetAcceptedFindings() []string {
+	if x != nil {
+		return x.AcceptedFindings
+	}
+	return nil
 }
 
 type Acceptor struct {
@@ -2040,7 +2064,7 @@ const file_everpage_v1_branch_proto_rawDesc = "" +
 	"\vBranchPoint\x12\x16\n" +
 	"\x06branch\x18\x01 \x01(\rR\x06branch\x12\x10\n" +
 	"\x03lsn\x18\x02 \x01(\x04R\x03lsn\x12\x16\n" +
-	"\x06latest\x18\x03 \x01(\bR\x06latest\"\xd2\x01\n" +
+	"\x06latest\x18\x03 \x01(\bR\x06latest\"\xff\x01\n" +
 	"\x13CreateBranchRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12(\n" +
 	"\x02at\x18\x02 \x01(\v2\x18.everpage.v1.BranchPointR\x02at\x12\x1a\n" +
@@ -2048,7 +2072,8 @@ const file_everpage_v1_branch_proto_rawDesc = "" +
 	"\x04init\x18\x04 \x01(\tR\x04init\x12\x1f\n" +
 	"\vttl_seconds\x18\x05 \x01(\x04R\n" +
 	"ttlSeconds\x12,\n" +
-	"\x12keep_large_objects\x18\x06 \x01(\bR\x10keepLargeObjects\"\x8b\x01\n" +
+	"\x12keep_large_objects\x18\x06 \x01(\bR\x10keepLargeObjects\x12+\n" +
+	"\x11accepted_findings\x18\a \x03(\tR\x10acceptedFindings\"\x8b\x01\n" +
 	"\x12ResetBranchRequest\x12(\n" +
 	"\x02at\x18\x01 \x01(\v2\x18.everpage.v1.BranchPointR\x02at\x12\x14\n" +
 	"\x05force\x18\x02 \x01(\bR\x05force\x125\n" +
@@ -2058,10 +2083,11 @@ const file_everpage_v1_branch_proto_rawDesc = "" +
 	"\x04init\x18\x02 \x01(\tR\x04init\x12,\n" +
 	"\x12keep_large_objects\x18\x03 \x01(\bR\x10keepLargeObjects\x12\x14\n" +
 	"\x05force\x18\x04 \x01(\bR\x05force\x125\n" +
-	"\arefresh\x18\x05 \x01(\v2\x1b.everpage.v1.RefreshOptionsR\arefresh\"@\n" +
+	"\arefresh\x18\x05 \x01(\v2\x1b.everpage.v1.RefreshOptionsR\arefresh\"m\n" +
 	"\x0eRefreshOptions\x12\x16\n" +
 	"\x06beside\x18\x01 \x01(\bR\x06beside\x12\x16\n" +
-	"\x06accept\x18\x02 \x01(\tR\x06accept\"Y\n" +
+	"\x06accept\x18\x02 \x01(\tR\x06accept\x12+\n" +
+	"\x11accepted_findings\x18\x03 \x03(\tR\x10acceptedFindings\"Y\n" +
 	"\x11EndRefreshRequest\x12\x16\n" +
 	"\x06hidden\x18\x01 \x01(\tR\x06hidden\x12\x16\n" +
 	"\x06failed\x18\x02 \x01(\bR\x06failed\x12\x14\n" +
@@ -2083,14 +2109,15 @@ const file_everpage_v1_branch_proto_rawDesc = "" +
 	"\x11WakeBranchRequest\x12\x14\n" +
 	"\x05epoch\x18\x01 \x01(\x06R\x05epoch\x12\x12\n" +
 	"\x04door\x18\x02 \x01(\tR\x04door\x12\x18\n" +
-	"\areplace\x18\x03 \x01(\x06R\areplace\"\xd7\x01\n" +
+	"\areplace\x18\x03 \x01(\x06R\areplace\"\x84\x02\n" +
 	"\x12WakeBranchResponse\x12+\n" +
 	"\x06branch\x18\x01 \x01(\v2\x13.everpage.v1.BranchR\x06branch\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x06R\x05epoch\x12\x19\n" +
 	"\bbase_lsn\x18\x03 \x01(\x04R\abaseLsn\x12\x1a\n" +
 	"\btimeline\x18\x04 \x01(\rR\btimeline\x123\n" +
 	"\tacceptors\x18\x05 \x03(\v2\x15.everpage.v1.AcceptorR\tacceptors\x12\x12\n" +
-	"\x04init\x18\x06 \x01(\tR\x04init\"8\n" +
+	"\x04init\x18\x06 \x01(\tR\x04init\x12+\n" +
+	"\x11accepted_findings\x18\a \x03(\tR\x10acceptedFindings\"8\n" +
 	"\bAcceptor\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\"\x9b\x01\n" +

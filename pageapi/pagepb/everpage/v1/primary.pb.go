@@ -1014,6 +1014,7 @@ func (x *AttachHolderRequest) GetPassword() string {
 
 type AttachHolderResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
+	Retention     string                 `protobuf:"bytes,1,opt,name=retention,proto3" json:"retention,omitempty"` // of the new database, as an argument of "everpage retention set"
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1046,6 +1047,13 @@ func (x *AttachHolderResponse) ProtoReflect() protoreflect.Message {
 // Deprecated: Use AttachHolderResponse.ProtoReflect.Descriptor instead.
 func (*AttachHolderResponse) Descriptor() ([]byte, []int) {
 	return file_everpage_v1_primary_proto_rawDescGZIP(), []int{11}
+}
+
+func (x *AttachHolderResponse) GetRetention() string {
+	if x != nil {
+		return x.Retention
+	}
+	return ""
 }
 
 type ConfirmRecoveryRequest struct {
@@ -2116,8 +2124,9 @@ const file_everpage_v1_primary_proto_rawDesc = "" +
 	"\x13ReleaseLockResponse\"I\n" +
 	"\x13AttachHolderRequest\x12\x16\n" +
 	"\x06tenure\x18\x01 \x01(\tR\x06tenure\x12\x1a\n" +
-	"\bpassword\x18\x02 \x01(\tR\bpassword\"\x16\n" +
-	"\x14AttachHolderResponse\"\x18\n" +
+	"\bpassword\x18\x02 \x01(\tR\bpassword\"4\n" +
+	"\x14AttachHolderResponse\x12\x1c\n" +
+	"\tretention\x18\x01 \x01(\tR\tretention\"\x18\n" +
 	"\x16ConfirmRecoveryRequest\"\x19\n" +
 	"\x17ConfirmRecoveryResponse\"C\n" +
 	"\x13PutKeptChunkRequest\x12\x16\n" +
