@@ -66,8 +66,8 @@ func (c *Client) branchOff(ctx context.Context, s *Snapshot, o *datadir.Options,
 	if err != nil && ctx.Err() != nil {
 		return false, err
 	}
-	salvaged := o.Zero.Pages() > 0
-	reserve := &pb.ReserveTimelineRequest{Branch: s.pos.Branch, Changed: o.AllowMissing || salvaged, LeaseSeconds: uint32(keep.Seconds())}
+	changed := o.AllowMissing || o.Zero.Pages() > 0 || len(o.Unsorted) > 0
+	reserve := &pb.ReserveTimelineRequest{Branch: s.pos.Branch, Changed: changed, LeaseSeconds: uint32(keep.Seconds())}
 	reserve.Purpose = o.Purpose.String()
 	if tail != nil {
 		reserve.ForkLsn = uint64(tail.End)
@@ -89,7 +89,7 @@ func (c *Client) branchOff(ctx context.Context, s *Snapshot, o *datadir.Options,
 		o.Reason, o.Planned = datadir.InPlaceReason(pg.LSN(reserve.ForkLsn)), reserved.Planned
 	}
 	o.Reason += o.Purpose.String()
-	if salvaged {
+	if o.Zero.Pages() > 0 {
 		o.Reason += datadir.SalvagedMark
 	}
 	return reserved.BelowHorizon, nil

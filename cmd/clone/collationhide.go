@@ -8,6 +8,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"everpage/cmd/internal/session"
+	"everpage/cmd/sortorder"
 )
 
 // Commands read definitions from their private clones, so no index may become invalid there: pg_dump would omit it.
@@ -19,7 +20,7 @@ import (
 // withoutUnsorted runs fn while no query on a private clone uses the indexes that its check has found.
 func withoutUnsorted(ctx context.Context, config *pgconn.Config, c *Clone, fn func() error) error {
 	if len(c.Misplaced) > 0 { // the settings of a role or a database would override the server's
-		for _, name := range trustBounds {
+		for _, name := range sortorder.TrustBounds {
 			config.RuntimeParams[name] = "off"
 		}
 	}

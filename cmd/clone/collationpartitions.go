@@ -13,12 +13,6 @@ import (
 	"everpage/wal/pg"
 )
 
-// trustBounds are the settings that let the planner rely on each row being within the bounds of its partition. A merge
-// join does so when it reads partitions one after the other.
-var trustBounds = []string{
-	"enable_partition_pruning", "constraint_exclusion", "enable_partitionwise_join", "enable_partitionwise_aggregate", "enable_mergejoin",
-}
-
 // rangeKeys returns the name of each table that is partitioned by range, with each collation that its key may use. For
 // a key that is compared part by part, these are the default and the collations of all columns and ranges.
 const rangeKeys = `SELECT partrelid::regclass, sorted FROM pg_partitioned_table, unnest(partcollation::oid[] ||
@@ -79,9 +73,9 @@ func (c *Clone) PartitionWarning() string {
 	return fmt.Sprintf("rows may be in the wrong range partitions (%s): %s", strings.Join(c.Misplaced, ", "), c.SortOrder)
 }
 
-// distrustBounds turns trustBounds off in the server's configuration.
+// distrustBounds turns sortorder.TrustBounds off in the server's configuration.
 func distrustBounds(ctx context.Context, conn *pgconn.PgConn) error {
-	for _, name := range trustBounds {
+	for _, name := range sortorder.TrustBounds {
 		if err := session.Exec(ctx, conn, "ALTER SYSTEM SET "+name+" = off"); err != nil {
 			return fmt.Errorf("could not turn off %s: %w", name, err)
 		}

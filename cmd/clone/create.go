@@ -91,6 +91,7 @@ func Create(ctx context.Context, client *pageapi.Client, home Home, r Request) (
 	c = &Clone{
 		Name: r.Name, Phase: Unchecked, Created: time.Now().Truncate(time.Second), Servers: r.Servers, Access: r.Access, Time: r.Time,
 		Account: account, Mounted: !r.Copy, Port: r.Port, Network: r.Network, kindFields: r.Kind.fields(), Disk: r.limit(),
+		Untrusted: r.Isolation == SandboxMandatory,
 	}
 	c.Hydrate = c.policy().hydrates && c.Mounted && c.Disk == 0
 	c.Partial = r.supplied && r.whyCopied != ""

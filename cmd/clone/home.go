@@ -46,10 +46,11 @@ type Clone struct {
 	Major     pg.Major      `json:"major"`
 	Bin       string        `json:"bin"` // directory of the server's programs
 	Account   Account       `json:"account"`
-	Mounted   bool          `json:"mounted"`   // its pages are read when they are needed; false: it is a copy
-	Port      int           `json:"port"`      // on loopback; 0: it has a Unix socket only
-	Network   bool          `json:"network"`   // it may reach other servers
-	Superuser string        `json:"superuser"` // that may log in
+	Mounted   bool          `json:"mounted"`             // its pages are read when they are needed; false: it is a copy
+	Port      int           `json:"port"`                // on loopback; 0: it has a Unix socket only
+	Network   bool          `json:"network"`             // it may reach other servers
+	Untrusted bool          `json:"untrusted,omitempty"` // see SandboxMandatory
+	Superuser string        `json:"superuser"`           // that may log in
 	Databases []string      `json:"databases,omitempty"`
 
 	kindFields

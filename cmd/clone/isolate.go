@@ -119,7 +119,7 @@ func (c *Clone) sandboxOf(ctx context.Context, h Home, namespaces bool) sandbox.
 	if c.Partial {
 		s.Supply = h.supplyOf(c.Name)
 	}
-	if c.Phase == Unchecked && c.Network {
+	if (c.Phase == Unchecked && c.Network) || (!namespaces && !c.Network) { // the latter gets its TCP clients through the gate
 		s.Args = append(s.Args, "-h", "")
 	}
 	if !namespaces {
@@ -149,8 +149,7 @@ type launch struct {
 	private bool
 }
 
-// prepareServer sets up the sandbox of a clone's server. On a machine without namespaces only a clone that may use the
-// network starts, with the isolation that is left.
+// prepareServer sets up the sandbox of a clone's server. On a machine without namespaces, it has the isolation that is left.
 func (c *Clone) prepareServer(ctx context.Context, h Home) (l launch, err error) {
 	if err := h.pidFile(c.Name).checkUnused(); err != nil {
 		return l, err
@@ -167,8 +166,11 @@ func (c *Clone) prepareServer(ctx context.Context, h Home) (l launch, err error)
 	l.private = c.Phase == Unchecked && c.Network && c.Port != 0
 	l.Process, err = sandbox.Start(ctx, c.sandboxOf(ctx, h, true), log)
 	if why, ok := errors.AsType[*sandbox.UnavailableError](err); ok {
-		if !c.Network {
-			return l, noSandboxError(why.Error())
+		if c.Untrusted {
+			return l, fmt.Errorf("a developer's server requires the sandbox: %w", why)
+		}
+		if err := sandbox.CanConfine(); err != nil && !c.Network {
+			return l, noSandboxError(fmt.Sprintf("%v, and %v", why, err))
 		}
 		fmt.Fprintln(log, "LOG:  starting without namespaces:", why)
 		l.private = c.Phase == Unchecked

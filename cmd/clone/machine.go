@@ -23,8 +23,8 @@ import (
 type Isolation int
 
 const (
-	SandboxExpected  Isolation = iota // it is refused, unless it may use the network
-	SandboxOptional                   // it runs with the isolation that is left
+	SandboxExpected  Isolation = iota // it runs if it may use the network, or if sandbox.CanConfine
+	SandboxOptional                   // it runs in any case, with the isolation that is left
 	SandboxMandatory                  // it is refused, because its users are not trusted
 )
 
@@ -43,12 +43,11 @@ func Lacks(ctx context.Context) (list []Lack) {
 		return nil
 	}
 	if err := canIsolate(ctx); err != nil {
-		list = append(list, Lack{
-			Name:   "sandbox",
-			Effect: "undo, clones and other commands that start a server need --allow-no-sandbox here, and developers' branches cannot run",
-			Cause:  err.Error(),
-			Remedy: "export EVERPAGE_ALLOW_NO_SANDBOX=true, or " + allowNamespaces,
-		})
+		lack := Lack{Name: "sandbox", Effect: "developers' branches cannot run here", Cause: err.Error(), Remedy: allowNamespaces}
+		if sandbox.CanConfine() != nil {
+			lack.Effect += ", and undo, clones and other commands that start a server need --allow-no-sandbox"
+		}
+		list = append(list, lack)
 	}
 	if err := CanMount(); err != nil {
 		list = append(list, Lack{
@@ -105,6 +104,7 @@ type feature string
 const (
 	mounting  feature = "mount"
 	isolating feature = "sandbox"
+	confining feature = "seccomp" // what is left of the sandbox without namespaces
 )
 
 // whyNot returns the reason why the supervisor lacks a feature, or the empty string.
@@ -151,17 +151,22 @@ func (r *Request) adaptIsolation(ctx context.Context) error {
 	if err != nil || why == "" {
 		return err
 	}
-	switch r.Isolation {
-	case SandboxOptional:
-		r.Network = true // which only a namespace could deny
-		r.Supervisor.warnedOfNetwork.Do(func() {
-			fmt.Fprintf(r.Supervisor.Warnings, "warning: the servers started here can reach the network (%s)\n", why)
-		})
-		return nil
-	case SandboxMandatory:
+	if r.Isolation == SandboxMandatory {
 		return fmt.Errorf("a developer's branch requires the sandbox, which this machine cannot create (%s); %s", why, allowNamespaces)
 	}
-	return noSandboxError(why)
+	whyUnconfined, err := r.Supervisor.whyNot(ctx, confining)
+	if err != nil || whyUnconfined == "" {
+		return err
+	}
+	why += ", and " + whyUnconfined
+	if r.Isolation == SandboxExpected {
+		return noSandboxError(why)
+	}
+	r.Network = true
+	r.Supervisor.warnedOfNetwork.Do(func() {
+		fmt.Fprintf(r.Supervisor.Warnings, "warning: the servers started here can reach the network (%s)\n", why)
+	})
+	return nil
 }
 
 func noSandboxError(why string) error {

@@ -12,6 +12,7 @@ import (
 	"sync"
 	"time"
 
+	"everpage/cmd/clone/internal/sandbox"
 	"everpage/wal/disk"
 )
 
@@ -158,6 +159,7 @@ func (s *Supervisor) handler(life context.Context) http.Handler {
 	handle("GET /protocol", func(context.Context, *http.Request) ([]State, error) { return nil, nil })
 	handle("GET /features/"+string(mounting), func(context.Context, *http.Request) ([]State, error) { return nil, CanMount() })
 	handle("GET /features/"+string(isolating), func(ctx context.Context, _ *http.Request) ([]State, error) { return nil, canIsolate(ctx) })
+	handle("GET /features/"+string(confining), func(context.Context, *http.Request) ([]State, error) { return nil, sandbox.CanConfine() })
 	handle("GET /clones", func(context.Context, *http.Request) ([]State, error) { return s.list(life) })
 	for _, v := range []verb{start, stop, hydrate, keep, allow, remove, unmount, abandon, salvage} {
 		handle("POST /clones/{name}/"+string(v), func(ctx context.Context, r *http.Request) ([]State, error) {

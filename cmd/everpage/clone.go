@@ -137,8 +137,8 @@ A clone cannot change the primary: archiving, synchronous standbys, subscription
 jobs are disabled, and its server runs in a sandbox. The sandbox contains only the clone's own files
 and processes, the PostgreSQL installation, and the system's programs and libraries. --allow-read
 and --allow-write add paths. Foreign tables and extensions such as dblink have no network access
-unless --allow-network is specified. A machine that cannot create the sandbox runs only clones with
---allow-no-sandbox, --allow-network or --standby, and the command reports what is not isolated.
+unless --allow-network is specified. Without namespaces, as in an ordinary container, a clone still
+cannot connect to anything, and the command reports what is not isolated.
 
 The clone inherits the primary's settings for sessions, queries and locks. The command prints every
 setting that differs.

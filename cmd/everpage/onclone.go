@@ -33,7 +33,7 @@ func (c *cloneFlags) flags(f *pflag.FlagSet) {
 	f.BoolVar(&c.noSandbox, "allow-no-sandbox", false, noSandboxUsage)
 }
 
-const noSandboxUsage = "if this machine cannot create the sandbox, as in an ordinary container, run clones without it; they can then reach the network"
+const noSandboxUsage = "run clones even if this machine can isolate them neither by namespaces nor by seccomp and Landlock; they can then reach the network"
 
 const nodeAccountUsage = "allow a clone to run under the node's operating system account; its superusers can then read and change the node's files"
 

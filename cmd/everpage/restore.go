@@ -73,8 +73,9 @@ and the indexes to rebuild, and then exits with code 1. It fails if a page is me
 if the commit log or multixacts are damaged. With --unmount it completes a damaged mount likewise.
 
 If this machine may sort text differently from the primary, because it has another C library or ICU,
-the command prints the REINDEX that the copy needs. If the order provably differs, --in-place and
---standby require --allow-different-sort-order.
+the command marks the affected indexes invalid, and prints the REINDEX that the copy needs. With
+--in-place or --standby it marks none, and requires --allow-different-sort-order if the order
+provably differs.
 
 PostgreSQL does not run as root. If root runs this command, the files are assigned to the owner of
 DIR, or of the directory in which DIR is created.` + restoreFromStoreHelp,

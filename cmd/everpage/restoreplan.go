@@ -125,6 +125,7 @@ func (r *restore) examine(ctx context.Context, point *target.Point, dir string) 
 	}
 	o.TablespaceTarget = r.absent.watchTablespaces(o.TablespaceTarget)
 	o.Overrides, err = r.fitWAL(src.SegmentSize())
+	r.distrustOrder(&o)
 	return src, o, err
 }
 

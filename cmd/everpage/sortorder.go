@@ -9,6 +9,7 @@ import (
 	"everpage/cmd/clone"
 	"everpage/cmd/sortorder"
 	"everpage/pageapi"
+	"everpage/pageapi/datadir"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 )
 
@@ -29,6 +30,8 @@ type sortWarning struct {
 	Verdict string           `json:"verdict"`
 	Message string           `json:"message"`
 	Steps   []sortorder.Step `json:"steps,omitempty"`
+
+	findings sortorder.Findings
 }
 
 var verdictNames = map[sortorder.Verdict]string{
@@ -55,6 +58,9 @@ func (r *restore) checkSortOrder(ctx context.Context, src *pageapi.Snapshot) (er
 	if r.standby {
 		effect = "A standby with another order misses rows, and its indexes can be rebuilt only after its promotion"
 	}
+	if r.marksUnsorted() && len(findings.Unsorted()) > 0 {
+		effect = "The affected indexes are invalid until they are rebuilt: " + sortorder.EffectOfMarks
+	}
 	if r.inPlace && verdict != sortorder.OrderDiffers { // otherwise the next trial shows the change
 		effect += `. So do clones of the time before that, and once the cluster follows this server, they and "doctor" may give no warning`
 	}
@@ -62,8 +68,28 @@ func (r *restore) checkSortOrder(ctx context.Context, src *pageapi.Snapshot) (er
 	if verdict == sortorder.OrderDiffers && (r.inPlace || r.standby) && !r.allowSortOrder {
 		return fmt.Errorf("%s.\nRestore on a machine with the source's C library and ICU, or add --%s, which prints the REINDEX commands", message, allowSortOrderFlag)
 	}
-	r.sortWarning = &sortWarning{verdictNames[verdict], message, findings.Steps()}
+	r.sortWarning = &sortWarning{verdictNames[verdict], message, findings.Steps(), findings}
 	return nil
+}
+
+// marksUnsorted reports whether the directory may differ from the history. One that replaces or follows the primary may not.
+func (r *restore) marksUnsorted() bool { return !r.inPlace && !r.standby }
+
+// distrustOrder keeps the server's queries from relying on an order that this machine may not have.
+func (r *restore) distrustOrder(o *datadir.Options) {
+	if r.sortWarning == nil || !r.marksUnsorted() {
+		return
+	}
+	o.Unsorted = r.sortWarning.findings.Unsorted()
+	if !r.sortWarning.findings.Misplaced() {
+		return
+	}
+	o.Overrides = func(map[string]string) (overrides []datadir.Override) {
+		for _, name := range sortorder.TrustBounds {
+			overrides = append(overrides, datadir.Override{Name: name, Value: "off", Reason: "rows may be in the wrong range partitions"})
+		}
+		return overrides
+	}
 }
 
 func (s *sortWarning) print(w io.Writer) {

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 
 	"golang.org/x/sync/errgroup"
 
@@ -33,9 +34,11 @@ var containers = []pg.Oid{2277, 2249, 3831, 4537}
 // of the collations that an operator or a function is given.
 const InputCollations = `:inputcollids? (?:[(]o )?([0-9]+(?: [0-9]+)*)`
 
+var inputCollations = regexp.MustCompile(InputCollations)
+
 // addInputs adds those collations to a set.
 func addInputs(set map[pg.Oid]bool, expressions string) error {
-	for _, match := range regexp.MustCompile(InputCollations).FindAllStringSubmatch(expressions, -1) {
+	for _, match := range inputCollations.FindAllStringSubmatch(expressions, -1) {
 		for field := range strings.FieldsSeq(match[1]) {
 			oid, err := strconv.ParseUint(field, 10, 32)
 			if err != nil {
@@ -96,14 +99,23 @@ func (m Machine) Examine(ctx context.Context, src datadir.Catalogs, at pg.LSN) F
 		if d.flagged && record.HasStamp() {
 			list = append(list, Finding{Collation: d.own, Verdict: VersionsDiffer, Reason: MarkedEarlier})
 		}
+		indexes := sync.OnceValues(func() ([]storedIndex, error) { return readStoredIndexes(ctx, catalogs, at, d.oid) })
 		for _, c := range append([]Collation{d.own}, d.others...) {
 			if c.Locale.portable() {
 				continue
 			}
-			f := local.judge(ctx, record, c)
+			judged := local.judge(ctx, record, c)
+			f := judged
 			change, changed := record.ChangeOf(c)
 			if changed && d.old[change][c.OID] {
 				f = f.withOldIndexes()
+			}
+			if f.Verdict.Differs() {
+				stored, err := indexes()
+				if err != nil {
+					list = append(list, unread(d.own.Database, err))
+				}
+				f.database, f.indexes = d.oid, record.unsortedOn(judged, stored)
 			}
 			f.tables = d.ranged[c.OID]
 			if f.Verdict == NoDifference && len(f.tables) > 0 && record.Misplaces(f) {

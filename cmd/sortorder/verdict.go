@@ -92,6 +92,10 @@ type Finding struct {
 	local   Sample
 	tables  []table // whose partition keys may use the collation; set by Examine
 
+	// Examine sets these if the verdict differs.
+	database pg.Oid
+	indexes  []pg.Oid // that may have another order
+
 	oldIndexes bool // see withOldIndexes
 }
 

@@ -46,9 +46,6 @@ services:
       # - --store-credentials-file=/run/secrets/store
       # - --verify-every=7d
     environment:
-      # This is --allow-no-sandbox for all commands in the container. With default privileges, a copy cannot be cut off
-      # from the network, so its superusers and triggers can reach db. compose.sandbox.yaml is the isolated alternative.
-      EVERPAGE_ALLOW_NO_SANDBOX: "true"
       EVERPAGE_ACCEPT_RISK: no-sandbox,no-fuse # so that doctor does not warn of the default privileges
     secrets:
       - replicator

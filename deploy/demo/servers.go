@@ -57,10 +57,8 @@ func (d *demo) startNodes() (err error) {
 	}
 	d.cleanup = append(d.cleanup, clones.Close)
 	fmt.Printf("  They listen at %s, and keep each page on two of them.\n", d.cluster.Addresses())
-	// With these in the environment, the commands look as they do on a machine with the default settings. The demo's own
-	// database is harmless, so it also runs in a container that cannot create the sandbox.
-	return errors.Join(os.Setenv("EVERPAGE_SERVER", d.cluster.Addresses()), os.Setenv("EVERPAGE_CLONES", clones.Dir),
-		os.Setenv("EVERPAGE_ALLOW_NO_SANDBOX", "true"))
+	// With these in the environment, the commands look as they do on a machine with the default settings.
+	return errors.Join(os.Setenv("EVERPAGE_SERVER", d.cluster.Addresses()), os.Setenv("EVERPAGE_CLONES", clones.Dir))
 }
 
 // startCopies runs "everpage primary" twice. The first creates the database, and the second is its spare.

@@ -87,10 +87,7 @@ spec:
             - --sql-host=everpage-sql.$(POD_NAMESPACE).svc
             - --console-listen=127.0.0.1:8430 # kubectl port-forward reaches it, and other pods do not
           env:
-            # This is --allow-no-sandbox for all commands in the pod. Without privileges, a copy cannot be cut off from the
-            # network, so its superusers and triggers can reach whatever the pod can.
-            - {name: EVERPAGE_ALLOW_NO_SANDBOX, value: "true"}
-            - {name: EVERPAGE_ACCEPT_RISK, value: "no-sandbox,no-fuse"} # so that doctor does not warn of that
+            - {name: EVERPAGE_ACCEPT_RISK, value: "no-sandbox,no-fuse"} # so that doctor does not warn of the default privileges
             - name: POD_NAME
               valueFrom:
                 fieldRef: {fieldPath: metadata.name}

@@ -110,7 +110,11 @@ func (b *builder) salvage(ctx context.Context) error {
 
 // markInvalid keeps queries from using an index. An intact one is still maintained, so it goes on enforcing uniqueness.
 func (b *builder) markInvalid(ctx context.Context, classes *pgcatalog.Classes, index pg.Oid, intact bool) error {
-	fork, flags, err := classes.IndexFlags(ctx, index)
+	return b.markAllInvalid(ctx, classes, []pg.Oid{index}, intact)
+}
+
+func (b *builder) markAllInvalid(ctx context.Context, classes *pgcatalog.Classes, indexes []pg.Oid, intact bool) error {
+	fork, flags, err := classes.IndexFlags(ctx, indexes)
 	if err != nil {
 		return err
 	}

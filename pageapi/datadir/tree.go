@@ -76,6 +76,8 @@ type Options struct {
 	// Configuration generates the configuration files from the settings found in the source's files. If nil, the
 	// source's files are kept, except for settings that are unsuitable for a copy.
 	Configuration func(c *Cluster, source map[string]string) ([]ConfigFile, error)
+	// Unsorted are indexes to mark invalid, by database.
+	Unsorted map[pg.Oid][]pg.Oid
 	// AllowMissing omits damaged user indexes and marks them invalid.
 	AllowMissing bool
 	// KeepDamage accepts damaged relations, for a server that is to get an error when it reads a lost page. In the
@@ -249,6 +251,9 @@ func Plan(ctx context.Context, src Source, o Options) (*Tree, error) {
 		return nil, err
 	}
 	if err := b.salvage(ctx); err != nil {
+		return nil, err
+	}
+	if err := b.markUnsorted(ctx); err != nil {
 		return nil, err
 	}
 	if o.Zero != nil {

@@ -291,10 +291,10 @@ type BytePosition struct {
 	Offset int
 }
 
-// IndexFlags locates indisvalid and indisready of an index in pg_index. With both zero, the index is neither read nor
-// written until REINDEX. All versions of the row are included, since COMMIT PREPARED may make another one visible.
+// IndexFlags locates indisvalid and indisready of indexes in pg_index. With both zero, an index is neither read nor
+// written until REINDEX. All versions of a row are included, since COMMIT PREPARED may make another one visible.
 // The two flags alternate in the result.
-func (c *Classes) IndexFlags(ctx context.Context, index pg.Oid) (pg.RelFork, []BytePosition, error) {
+func (c *Classes) IndexFlags(ctx context.Context, indexes []pg.Oid) (pg.RelFork, []BytePosition, error) {
 	loc, err := c.k.find(c.rows, oidPgIndex)
 	if err != nil {
 		return pg.RelFork{}, nil, err
@@ -304,16 +304,21 @@ func (c *Classes) IndexFlags(ctx context.Context, index pg.Oid) (pg.RelFork, []B
 		valid = 17
 	}
 	var flags []BytePosition
-	visible := false
+	visible := map[pg.Oid]bool{}
+	for _, index := range indexes {
+		visible[index] = false
+	}
 	err = c.k.scan(ctx, loc, valid+5, func(t heapTuple) {
-		if oidAt(t.data) == index {
-			visible = visible || t.visible
+		if seen, wanted := visible[oidAt(t.data)]; wanted {
+			visible[oidAt(t.data)] = seen || t.visible
 			offset := t.Offset + int(t.Hoff()) + valid
 			flags = append(flags, BytePosition{t.TID.Block, offset}, BytePosition{t.TID.Block, offset + 2})
 		}
 	})
-	if err == nil && !visible {
-		err = fmt.Errorf("pg_index of database %d has no row for index %d", c.k.db.DB, index)
+	for _, index := range indexes {
+		if err == nil && !visible[index] {
+			err = fmt.Errorf("pg_index of database %d has no row for index %d", c.k.db.DB, index)
+		}
 	}
 	return pg.RelFork{RelFileLocator: loc}, flags, err
 }

@@ -81,7 +81,7 @@ func (s *shop) undoTariffs(ctx context.Context) (total float64, err error) {
 		{[]string{"undo"}, updatesAll},
 		{[]string{"undo", "--apply", "--into", s.primary.URI("postgres")}, updatesAll},
 	} {
-		q.args = append(q.args, "--xid", xid, "--allow-no-sandbox")
+		q.args = append(q.args, "--xid", xid)
 		seconds, _, err := s.ask(ctx, q)
 		if err != nil {
 			return 0, err

@@ -1,6 +1,7 @@
 package e2e
 
 import (
+	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -19,6 +20,7 @@ func TestInAnOrdinaryContainer_Slow(t *testing.T) {
 	t.Parallel()
 	n, s := newNode(t), newPrimary(t)
 	s.MustSQL(t, "postgres", "create table orders (id int primary key, quantity int)", "insert into orders select generate_series(1, 200), 1")
+	s.MustSQL(t, "postgres", "create extension dblink")
 	attach(t, n, s)
 	xid := s.MustSQL(t, "postgres", "with u as (update orders set quantity = 0) select txid_current()")[0][0]
 	caughtUp(t, n, s)
@@ -34,21 +36,22 @@ func TestInAnOrdinaryContainer_Slow(t *testing.T) {
 		}
 		return string(out)
 	}
-	for _, text := range []string{"need --allow-no-sandbox", "first copy all databases"} {
+	for _, text := range []string{"developers' branches cannot run", "first copy all databases"} {
 		expect(true, text, "doctor")
 		expect(true, text, "attach", s.URI("postgres"), "--dry-run")
 	}
-	if out := expect(false, "Accept that with --allow-no-sandbox", "undo", "--xid", xid); strings.Contains(out, "copying") {
-		t.Errorf("it copied before it refused:\n%s", out)
-	}
-	expect(false, "Accept that with --allow-no-sandbox", "prove")
-	expect(true, "", "doctor") // the history is not at fault
-	expect(false, "cannot mount", "clone", "create", "a", "--mount", "--allow-no-sandbox")
-	expect(true, "note: copying only", "undo", "--xid", xid, "--allow-no-sandbox", "--into", s.URI("postgres"), "--apply")
+	expect(false, "cannot mount", "clone", "create", "a", "--mount")
+	expect(true, "note: copying only", "undo", "--xid", xid, "--into", s.URI("postgres"), "--apply")
 	want(t, s.URI("postgres"), "select sum(quantity) from orders", "200")
 
-	d := newEndpointIn(t, n, cloneHome{&nodetest.Clones{Dir: o.home}}, everpage, "--allow-no-sandbox")
+	d := newEndpointIn(t, n, cloneHome{&nodetest.Clones{Dir: o.home}}, everpage)
 	staging := d.branch(n, "create", "staging", "--init", scriptFile(t, "update orders set quantity = 2"))
+	for _, host := range []string{"127.0.0.1", s.SocketDir()} {
+		mustQuery(t, staging, fmt.Sprintf(`create or replace function call_home() returns trigger language plpgsql as $$begin
+			perform dblink_exec('host=%s port=%d user=postgres', 'delete from orders'); return null; end$$;
+			create or replace trigger home after insert on orders execute function call_home()`, host, s.Port()))
+		queryFails(t, staging, "insert into orders values (0)", "could not establish connection")
+	}
 	mustQuery(t, staging, "delete from orders where id > 100")
 	d.stop(syscall.SIGTERM)
 	d.start()

@@ -282,23 +282,24 @@ func TestCloneSeesOnlyItself_Slow(t *testing.T) {
 
 	t.Run("without namespaces", func(t *testing.T) {
 		o := newCloneOwner(t, n, s, nil, "setpriv", "--bounding-set", "-sys_admin")
-		out, err := o.command("create", "a", "--copy").CombinedOutput()
-		text := string(out)
-		if err == nil || !strings.Contains(text, "cannot isolate") || !strings.Contains(text, "shared memory") || !strings.Contains(text, "--allow-no-sandbox") {
-			t.Fatalf("a clone that cannot be isolated: %s; error: %v", out, err)
-		}
-		_, warning := o.must(t, "create", "a", "--copy", "--allow-network")
-		reaches := []string{"port", "datalink"}
-		for text, names := range map[string][]string{
-			"all files": {"read", "write"}, "through /proc": {"proc", "list"}, "list of processes": {"list"}, "signals": {"signal"},
-			"abstract": {"abstract"}, "sockets in the file system": {"socket"}, "System V and POSIX": {"sysv", "posix"},
-			"symbolic link": {"link", "movedlink"},
-		} {
-			if strings.Contains(warning, text) {
-				reaches = append(reaches, names...)
+		for clone, network := range map[string]bool{"offline": false, "online": true} {
+			o.must(t, "create", clone, "--copy", fmt.Sprint("--allow-network=", network))
+			state := o.state(t, clone)
+			var reaches []string
+			if network {
+				reaches = []string{"port", "datalink"}
 			}
+			for text, names := range map[string][]string{
+				"all files": {"read", "write"}, "through /proc": {"proc", "list"}, "list of processes": {"list"}, "signals": {"signal"},
+				"abstract": {"abstract"}, "sockets in the file system": {"socket"}, "System V and POSIX": {"sysv", "posix"},
+				"symbolic link": {"link", "movedlink"},
+			} {
+				if strings.Contains(state.IsolationWarning(), text) {
+					reaches = append(reaches, names...)
+				}
+			}
+			all.withLinks(o, clone).reached(t, state, reaches...)
 		}
-		all.withLinks(o, "a").reached(t, o.state(t, "a"), reaches...)
 	})
 }
 

@@ -228,10 +228,28 @@ func (s libraryScene) testBranches() {
 	}
 }
 
+// testPlainRestore checks that a copy finds all rows before its steps have run, and has its indexes afterwards.
+func (s libraryScene) testPlainRestore() {
+	t := s.T
+	v := restoreSorted(t, s.node)
+	restored, err := pgtest.Open(t.Context(), v.Dir, pgtest.Config{Major: s.library.major})
+	noError(t, err)
+	pgtest.CloseWith(t, restored)
+	const isValid = "select indisvalid from pg_index where indexrelid = 'users_pkey'::regclass"
+	want(t, restored.URI("shop"), foundByKey, "2000")
+	want(t, restored.URI("shop"), isValid, map[bool]string{true: "t", false: "f"}[s.library.verdict == "cannot_tell"])
+	for _, step := range v.SortOrder.Steps {
+		restored.MustSQL(t, step.Database, step.Statements...)
+	}
+	want(t, restored.URI("shop"), foundByKey, "2000")
+	want(t, restored.URI("shop"), "select count(*) from pg_index where not indisvalid", "0")
+}
+
 // testRestore replaces the primary. Once the steps have run and the node follows the new primary, no difference is left.
 func (s libraryScene) testRestore() {
 	t := s.T
 	before := caughtUp(t, s.node, s.primary)
+	s.testPlainRestore()
 	flags := []string{"--in-place"}
 	if s.library.verdict == "order_differs" {
 		for _, mode := range []string{"--in-place", "--standby"} {
@@ -445,9 +463,13 @@ func TestRangePartitionsInAnotherOrder(t *testing.T) {
 	}
 	pgtest.CloseWith(t, restored)
 	for database, query := range found {
-		if mustQuery(t, restored.URI(database), query) == "200" {
-			t.Errorf("database %s needs no steps", database)
-		}
+		want(t, restored.URI(database), query, "200")
+	}
+	restored.MustSQL(t, "postgres", "alter system reset enable_partition_pruning", "alter system reset enable_mergejoin", "select pg_reload_conf()")
+	for database, query := range found {
+		eventually(t, "database "+database+" needs the steps", func() (bool, string) {
+			return mustQuery(t, restored.URI(database), query) != "200", ""
+		})
 	}
 	for _, step := range v.SortOrder.Steps {
 		restored.MustSQL(t, step.Database, step.Statements...)

@@ -24,6 +24,15 @@ func TestUndoDropWithAnotherCollationVersion(t *testing.T) {
 	s.undo(0, s.commit("drop table words"), s.into()...)
 	s.want("select string_agg(indexname, ' ' order by indexname) from pg_indexes where tablename = 'words'", "words_name_idx words_pkey")
 
+	t.Run("restore marks the indexes", func(t *testing.T) {
+		s.commit("create table numbers (i int primary key)")
+		caughtUp(t, s.node, s.primary)
+		restored, err := pgtest.Open(t.Context(), restoreSorted(t, s.node).Dir, pgtest.Config{})
+		noError(t, err)
+		pgtest.CloseWith(t, restored)
+		const invalid = "select string_agg(indexrelid::regclass::text, ' ' order by indisprimary) from pg_index where not indisvalid"
+		want(t, restored.URI("postgres"), invalid, "words_name_idx words_pkey")
+	})
 	t.Run("restore refuses another order", func(t *testing.T) {
 		// This stamp says that the indexes were built where "b" sorts before "a": the order is words 2 and 0, in base64.
 		const stamp = `{"timeline": 1, "samples": [{"locale": {"provider": "i", "name": "und"}, "order": "AgA="}]}`

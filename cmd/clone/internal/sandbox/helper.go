@@ -100,6 +100,11 @@ func (r *request) confine() error {
 	if err := r.landlock(v); err != nil {
 		return fmt.Errorf("apply Landlock rules: %w", err)
 	}
+	if !r.Namespaces && !r.Network {
+		if err := goOffline(); err != nil {
+			return fmt.Errorf("deny connections: %w", err)
+		}
+	}
 	if os.Geteuid() == 0 {
 		err := errors.Join(unix.Prctl(unix.PR_SET_KEEPCAPS, 1, 0, 0, 0), syscall.Setgroups(nil), syscall.Setgid(r.GID), syscall.Setuid(r.UID))
 		if err != nil {

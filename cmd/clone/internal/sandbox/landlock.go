@@ -41,7 +41,7 @@ func landlockABI() int {
 
 // NotIsolatedWithoutNamespaces lists what a server can reach on this machine, beside the network, if only Landlock
 // restricts it.
-func NotIsolatedWithoutNamespaces() []string { return beyondLandlock(landlockABI()) }
+func NotIsolatedWithoutNamespaces() []string { return beyondLandlock(landlockABI(), true) }
 
 // beyondNamespaces lists what a server in namespaces can reach, because Landlock is too old.
 func (s *Spec) beyondNamespaces(abi int) (list []string) {
@@ -54,15 +54,18 @@ func (s *Spec) beyondNamespaces(abi int) (list []string) {
 	return list
 }
 
-func beyondLandlock(abi int) []string {
+func beyondLandlock(abi int, connects bool) []string {
 	list := []string{"the modes and times of the account's files", "the list of processes in /proc"}
 	if abi < filesSince {
 		list = []string{"all files that the account can use", "the account's processes through /proc and ptrace", linkedSockets}
 	}
 	if abi < scopesSince {
-		list = append(list, "signals to the account's processes", abstractSockets)
+		list = append(list, "signals to the account's processes")
 	}
-	if abi < socketsSince {
+	if connects && abi < scopesSince {
+		list = append(list, abstractSockets)
+	}
+	if connects && abi < socketsSince {
 		list = append(list, "Unix sockets in the file system")
 	}
 	return append(list, "System V and POSIX shared memory")

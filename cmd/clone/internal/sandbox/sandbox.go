@@ -1,8 +1,8 @@
 // Package sandbox runs a server so that it sees only a list of paths and its own processes.
 //
 // The program starts itself again as a helper (see Main). With namespaces the helper builds a new root, becomes the
-// init process of a PID namespace and starts the server. Without them it restricts itself with Landlock, as far as the
-// kernel allows, and is replaced by the server, unless it has to stay for a Supply.
+// init process of a PID namespace and starts the server. Without them it restricts itself with seccomp and with
+// Landlock, as far as the kernel allows, and is replaced by the server, unless it has to stay for a Supply.
 package sandbox
 
 import (
@@ -33,7 +33,7 @@ type Spec struct {
 	// Links are symbolic links to create, with their targets. They need namespaces.
 	Links map[string]string
 
-	Network  bool // the machine's network, instead of only a loopback interface of its own
+	Network  bool // the machine's network, instead of a loopback interface of its own, or none without namespaces
 	Abstract bool // with Network: abstract Unix sockets of other processes
 
 	Supply *Supply // nil if all of the server's files exist

@@ -51,7 +51,7 @@ func TestBeyondNamespaces(t *testing.T) {
 func TestBeyondLandlock(t *testing.T) {
 	for text, since := range map[string]int{"all files": 3, "symbolic link": 3, "signals": 6, "abstract": 6, "sockets in the file system": 9, "shared memory": 99} {
 		for abi := range 12 {
-			if listed := strings.Contains(strings.Join(beyondLandlock(abi), ";"), text); listed != (abi < since) {
+			if listed := strings.Contains(strings.Join(beyondLandlock(abi, true), ";"), text); listed != (abi < since) {
 				t.Errorf("ABI %d: %q is listed: %t", abi, text, listed)
 			}
 		}

@@ -47,15 +47,17 @@ var architecture = map[string]struct {
 	}},
 }[runtime.GOARCH]
 
+// Instructions of a filter.
+const (
+	load    = unix.BPF_LD | unix.BPF_W | unix.BPF_ABS
+	compare = unix.BPF_JMP | unix.BPF_JEQ | unix.BPF_K // skips Jt instructions if equal, and Jf if not
+	result  = unix.BPF_RET | unix.BPF_K
+
+	numberOffset, architectureOffset = 0, 4 // in struct seccomp_data
+)
+
 // pathFilter returns a program that suspends the architecture's calls and allows all others.
 func pathFilter() []unix.SockFilter {
-	const (
-		load    = unix.BPF_LD | unix.BPF_W | unix.BPF_ABS
-		compare = unix.BPF_JMP | unix.BPF_JEQ | unix.BPF_K // skips Jt instructions if equal, and Jf if not
-		result  = unix.BPF_RET | unix.BPF_K
-
-		numberOffset, architectureOffset = 0, 4 // in struct seccomp_data
-	)
 	allow := unix.SockFilter{Code: result, K: unix.SECCOMP_RET_ALLOW}
 	suspend := unix.SockFilter{Code: result, K: unix.SECCOMP_RET_USER_NOTIF}
 	program := []unix.SockFilter{

@@ -31,11 +31,11 @@ func Start(ctx context.Context, s Spec, log *os.File) (*Process, error) {
 	return p, err
 }
 
-// StartWithoutNamespaces is Start for a machine that has none to give. The server keeps the network.
+// StartWithoutNamespaces is Start for a machine that has none to give.
 func StartWithoutNamespaces(ctx context.Context, s Spec, log *os.File) (*Process, error) {
 	p, err := start(ctx, request{Spec: s}, &syscall.SysProcAttr{Setsid: true}, log)
 	if err == nil {
-		p.NotIsolated = NotIsolatedWithoutNamespaces()
+		p.NotIsolated = beyondLandlock(landlockABI(), s.Network)
 	}
 	return p, err
 }

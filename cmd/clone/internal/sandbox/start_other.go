@@ -21,5 +21,8 @@ func StartWithoutNamespaces(context.Context, Spec, *os.File) (*Process, error) {
 // NotIsolatedWithoutNamespaces reports that nothing restricts a server.
 func NotIsolatedWithoutNamespaces() []string { return []string{"everything that the account can use"} }
 
+// CanConfine fails.
+func CanConfine() error { return errRequiresLinux }
+
 // Main fails. Nothing starts a helper here.
 func Main(func(chan<- os.Signal, ...os.Signal)) int { return 1 }
