@@ -19,8 +19,8 @@ type Door struct {
 	// Plain reports whether connections without TLS are accepted. Such clients cannot be identified, and get the almost
 	// unrestricted role pki.Anybody.
 	Plain func() bool
-	// Local maps local account names to roles. Root and the node's own account may do everything.
-	Local map[string]pki.Role
+	// Local maps local account names to their roles and sources. Root and the node's own account may do everything.
+	Local map[string]pki.Identity
 }
 
 // ErrPlain indicates a connection without TLS to a node that requires it.
@@ -73,7 +73,7 @@ func (d *Door) Admit(raw net.Conn) (net.Conn, pki.Identity, error) {
 
 func (d *Door) local(uid uint32) pki.Identity {
 	name := accountName(uid)
-	refused := fmt.Errorf("local account %s has no role: start the node with --local-roles %s=reader, or use a certificate", name, name)
+	refused := fmt.Errorf("local account %s has no role: start the node with --local-roles %s=reader:SOURCE, or use a certificate", name, name)
 	switch {
 	case uid == 0 || uid == uint32(os.Geteuid()):
 		return pki.Known(pki.Owner, name)
@@ -84,8 +84,8 @@ func (d *Door) local(uid uint32) pki.Identity {
 			}
 			return nil
 		})
-	case d.Local[name] != pki.Nobody:
-		return pki.Known(d.Local[name], name)
+	case d.Local[name].Role != pki.Nobody:
+		return d.Local[name]
 	}
 	return pki.Refused(refused)
 }

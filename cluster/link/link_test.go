@@ -141,7 +141,7 @@ func TestUnknownAccount(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	d := &Door{Own: Showing(own), Local: map[string]pki.Role{accountName(1): pki.Reader}}
+	d := &Door{Own: Showing(own), Local: map[string]pki.Identity{accountName(1): pki.Known(pki.Reader, "one")}}
 	if who := d.local(1); who.Role != pki.Reader {
 		t.Errorf("an account with a role is %s", who)
 	}

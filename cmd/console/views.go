@@ -68,7 +68,7 @@ var views = map[string]view{
 		flags: []string{
 			"episode", "xid", "branch", "table",
 			"merge", "add-back", "skip-transactions", "skip-conflicts", "empty-new-tables", "revert-definitions",
-			"trust-keys", "settings-of",
+			"trust-keys", "settings-of", "accept",
 		},
 		effect: startsClones, output: writesScript,
 	},

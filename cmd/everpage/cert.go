@@ -19,6 +19,7 @@ import (
 	"everpage/cluster/command"
 	"everpage/cluster/fsm"
 	"everpage/cluster/pki"
+	"everpage/cmd/internal/hint"
 	"everpage/cmd/internal/values"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal/disk"
@@ -42,6 +43,32 @@ func rolesByName(flag string, list []string) (map[string]pki.Role, error) {
 		roles[name] = role
 	}
 	return roles, nil
+}
+
+// localIdentities reads ACCOUNT=ROLE[:SOURCE]. An account with several sources has an entry for each.
+func localIdentities(list []string) (map[string]pki.Identity, error) {
+	accounts := map[string]pki.Identity{}
+	for _, entry := range list {
+		pair, source, limited := strings.Cut(entry, ":")
+		roles, err := rolesByName("local-roles", []string{pair})
+		if err != nil {
+			return nil, err
+		}
+		name, _, _ := strings.Cut(pair, "=")
+		earlier, repeated := accounts[name]
+		if repeated && (earlier.Role != roles[name] || earlier.Limited() != limited) {
+			return nil, fmt.Errorf("--local-roles %s contradicts an earlier entry for that account", entry)
+		}
+		who := pki.Known(roles[name], name)
+		if limited {
+			who.Sources = append(earlier.Sources, source)
+			if err := errors.Join(command.CheckSourceName(source), who.CheckLimit()); err != nil {
+				return nil, fmt.Errorf("--local-roles %s: %w", entry, err)
+			}
+		}
+		accounts[name] = who
+	}
+	return accounts, nil
 }
 
 func newNodeToken(g *globals) *cobra.Command {
@@ -198,8 +225,8 @@ masked by an --init script, or a source, whose data it can then read unmasked.`,
 			} else if !developer {
 				quota = 0
 			}
-			if env, v, _ := fromEnv("source"); v != "" && len(sources) == 0 {
-				fmt.Fprintf(cmd.ErrOrStderr(), "warning: the certificate is for all sources; %s does not limit it, only --source does\n", env)
+			if env, v, _ := fromEnv("source"); v != "" && len(sources) == 0 && pki.Role(role) == pki.Reader {
+				return usageError{fmt.Errorf("%s does not limit a certificate: add --source %s, or unset it for one that reads all sources", env, hint.Quote(v))}
 			}
 			if out == "" {
 				out = args[0] + ".pem"

@@ -60,6 +60,8 @@ type rescueFlags struct {
 	database, file, into         string
 	inserts                      bool
 	settingsOf                   string
+
+	acceptsCasts castsFlag
 }
 
 const settingsOfUsage = "compute generated columns, indexes and materialized views under the time zone, formats and search path of this `role`"
@@ -139,6 +141,7 @@ Rows that have no counterpart are reported.`,
 	f.BoolVar(&r.each.AllowDuplicates, "allow-duplicates", false, "with --append: add the rows even if no unique key prevents duplicates")
 	f.BoolVar(&r.each.SkipConflicts, "skip-conflicts", false, "keep the current version of rows and large objects that have changed since, and add violated foreign keys as NOT VALID, instead of failing")
 	f.BoolVar(&r.each.TrustKeys, "trust-keys", false, "with --append, --column or --definition: where the history cannot tell, assume that no key was changed or reused")
+	r.acceptsCasts.define(f)
 	f.StringVar(&r.settingsOf, "settings-of", "", settingsOfUsage)
 	r.on.flags(f)
 	return c
@@ -252,6 +255,7 @@ func (r *rescueFlags) run(cmd *cobra.Command, g *globals, stdout, stderr io.Writ
 // batch takes the database out of the names, and sets r.database if one of them tells it.
 func (r *rescueFlags) batch(ctx context.Context, g *globals, c *pageapi.Client, at pageapi.Position) (_ *rescue.Batch, err error) {
 	b := &rescue.Batch{Columns: r.columns, EmptyUnlogged: r.emptyUnlogged, AllowPartial: r.allowPartial, SkipConflicts: r.each.SkipConflicts}
+	r.each.RefuseCasts = !bool(r.acceptsCasts)
 	b.TrustKeys = r.each.TrustKeys
 	b.SettingsOf = r.settingsOf
 	given := r.database

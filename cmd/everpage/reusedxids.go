@@ -25,20 +25,20 @@ import (
 
 // reusedXIDNotes returns a note for each lineage on which some of the IDs belong to commits that are not in the set. There
 // are none if the user has chosen a lineage by its number. A failed lookup becomes a note too, since an abandoned lineage
-// must not prevent an undo on the current one.
+// must not prevent an undo on the current one. Instead of a note on a reused ID, it fails if s.mustBeUnambiguous.
 func (s *selectionFlags) reusedXIDNotes(cmd *cobra.Command, g *globals, pages *pageapi.Client, set *rowchange.Set,
-	xids []pg.TransactionID) (notes []string) {
+	xids []pg.TransactionID) (notes []string, _ error) {
 	if len(xids) == 0 {
-		return nil
+		return nil, nil
 	}
 	if chosen, err := target.ParseBranch(s.span.Branch); err == nil && chosen != 0 {
-		return nil
+		return nil, nil
 	}
 	ctx, cancel := context.WithTimeout(cmd.Context(), g.timeout)
 	defer cancel()
 	info, err := sources.Info(ctx, pages)
 	if err != nil {
-		return []string{"could not tell whether another lineage uses the same transaction IDs: " + err.Error()}
+		return []string{"could not tell whether another lineage uses the same transaction IDs: " + err.Error()}, nil
 	}
 	flags := g.sourceFlags(cmd)
 	for _, lineage := range relatedLineages(info.Branches, set.Branch) {
@@ -56,10 +56,15 @@ func (s *selectionFlags) reusedXIDNotes(cmd *cobra.Command, g *globals, pages *p
 		if len(commits) > 1 {
 			what = fmt.Sprintf("other transactions with %d of these IDs", len(commits))
 		}
-		notes = append(notes, fmt.Sprintf("this is lineage %d; lineage %d has %s, since a failover or a restore reuses the IDs that it loses; "+
-			"to see that work: everpage changes %s --branch %d%s", set.Branch, lineage.Number, what, reused, lineage.Number, flags))
+		note := fmt.Sprintf("this is lineage %d; lineage %d has %s, since a failover or a restore reuses the IDs that it loses; "+
+			"to see that work: everpage changes %s --branch %d%s", set.Branch, lineage.Number, what, reused, lineage.Number, flags)
+		if s.mustBeUnambiguous {
+			return nil, fmt.Errorf("nothing was written, because the transaction ID is ambiguous: %s\n"+
+				"to undo the transaction of this lineage, add --branch %d", note, set.Branch)
+		}
+		notes = append(notes, note)
 	}
-	return notes
+	return notes, nil
 }
 
 // sourceFlags returns the connection and the source for a suggested command that needs --branch for a lineage.

@@ -33,6 +33,8 @@ type selectionFlags struct {
 	episodes             []string
 	codes                []changelist.Code
 	touching             []relation.Name
+
+	mustBeUnambiguous bool // the command writes, and the user has chosen no lineage
 }
 
 // targetList is a repeatable flag that counts as empty if one of its values is.
@@ -155,7 +157,11 @@ func (s *selectionFlags) withSet(cmd *cobra.Command, g *globals, targets *target
 		if s.exactness() == changelist.Inexact {
 			set.Notes = append(set.Notes, changelist.InexactNote)
 		}
-		set.Notes = append(set.Notes, s.reusedXIDNotes(cmd, g, source.Pages, set, typed)...)
+		notes, err := s.reusedXIDNotes(cmd, g, source.Pages, set, typed)
+		if err != nil {
+			return err
+		}
+		set.Notes = append(set.Notes, notes...)
 		// A transaction may have written before the span in which it committed.
 		return targets.WithHistory(ctx, pageapi.Position{Branch: set.Branch, LSN: set.Last().End}, func() error { return fn(set) })
 	}

@@ -28,8 +28,7 @@ func newServe(g *globals) *cobra.Command {
 	var key, keyFile, storeKeyFile, retention string
 	var parts partFlags
 	var credentials storeCredentials
-	var tlsRoles, restoreCommands []string
-	localRoles := []string{"postgres=reader"}
+	var tlsRoles, localRoles, restoreCommands []string
 	cmd := &cobra.Command{
 		Use:   "serve --data DIR",
 		Short: "Run a node, which stores the history",
@@ -108,7 +107,7 @@ one, 2 GB or 1/16, whichever is more. --wal-keep-size is limited to 1/16 of the 
 			if c.TLSRoles, err = rolesByName("tls-roles", tlsRoles); err != nil {
 				return usageError{err}
 			}
-			if c.LocalRoles, err = rolesByName("local-roles", localRoles); err != nil {
+			if c.LocalRoles, err = localIdentities(localRoles); err != nil {
 				return usageError{err}
 			}
 			c.SourceRestoreCommands = map[string]string{}
@@ -162,7 +161,7 @@ one, 2 GB or 1/16, whichever is more. --wal-keep-size is limited to 1/16 of the 
 	f.StringSliceVar(&c.Join, "join", nil, "`host:port` (the --listen address) of one or more members; ignored once this node is a member")
 	f.StringVar(&c.TokenFile, "token-file", "", "`file` with a join token from \"everpage node token\" (-: standard input); ignored once this node has its certificate")
 	f.StringSliceVar(&tlsRoles, "tls-roles", nil, "`NAME=ROLE` pairs that assign status, reader or admin to client certificates signed by --tls-ca, by common name")
-	f.StringSliceVar(&localRoles, "local-roles", localRoles, "`ACCOUNT=ROLE` pairs for accounts on this machine, which need no certificate; root and the node's own account have all privileges")
+	f.StringSliceVar(&localRoles, "local-roles", nil, "`ACCOUNT=ROLE[:SOURCE]` for accounts on this machine, which need no certificate; root and the node's own account have all privileges")
 	f.StringVar(&key, "gossip-key", "", "`key` that encrypts gossip and is required to join: 16, 24 or 32 bytes in hex or base64")
 	f.StringVar(&keyFile, "gossip-key-file", "", "`file` with the gossip key")
 	values.SpanVar(f, &c.DeadAfter, "dead-after", "`duration` after which other nodes take over the shards of an unreachable node, and its place in a quorum")

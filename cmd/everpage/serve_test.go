@@ -28,6 +28,8 @@ func TestServeRefusesBadSettings(t *testing.T) {
 		"--store-credentials-file variables":                        "[default]",
 		"--verify-every 7d":                                         "requires --store",
 		"--prove-every -1s":                                         "must not be negative",
+		"--local-roles a=admin:shop":                                "cannot be limited",
+		"--local-roles a=reader:shop,a=reader":                      "contradicts",
 		"--only sql":                                                "sql requires --sql",
 	} {
 		root := newRoot()

@@ -37,6 +37,7 @@ func TestSourceFlag(t *testing.T) {
 		{"Odd Name", "node list", exitUnreachable}, {"", "cert list", exitUnreachable}, {"Odd Name", "version", exitOK},
 		{"billing", "node drain n2", exitUnreachable}, {"billing", "node drain n2 --source billing", exitUsage},
 		{"billing", "cluster set replicas 1 --source billing", exitUsage},
+		{"billing", "cert issue a --role reader", exitUsage}, {"billing", "cert issue a --role reader --source billing", exitUnreachable},
 	} {
 		t.Setenv("EVERPAGE_SOURCE", c.env)
 		if code, err := invoke(t, t.Context(), append(strings.Fields(c.args), "--server", closed, "--timeout", "2s")...); code != c.want {

@@ -28,6 +28,22 @@ type undoFlags struct {
 	dryRun     bool
 
 	skipTransactions bool
+	acceptsCasts     castsFlag
+}
+
+// castsFlag is "--accept casts".
+type castsFlag bool
+
+func (c *castsFlag) define(f *pflag.FlagSet) {
+	f.Func("accept", "with the value `casts`: write old values with only a cast, where no row shows what a later migration did to them",
+		func(value string) error {
+			if value != "casts" {
+				return errors.New("the only value is casts")
+			}
+			*c = true
+			return nil
+		})
+	commandLineOnly(f, "accept")
 }
 
 // define adds the flags to the command.
@@ -53,6 +69,7 @@ func (u *undoFlags) define(c *cobra.Command) {
 	f.BoolVar(&u.apply, "apply", false, "run the undo in the database of --into")
 	f.BoolVar(&u.dryRun, "dry-run", false, "only rehearse the undo, which is the default")
 	commandLineOnly(f, "dry-run")
+	u.acceptsCasts.define(f)
 	u.rows.flags(c)
 	u.on.flags(f)
 }

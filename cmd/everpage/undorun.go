@@ -28,6 +28,9 @@ func (u *undoFlags) run(cmd *cobra.Command, g *globals) (err error) {
 	}
 	u.running.Merge = u.running.Merge || len(u.planning.AddBack) > 0
 	u.running.Wait = g.timeout
+	writes := u.apply || u.file != ""
+	u.mustBeUnambiguous = writes && !cmd.Flags().Changed("branch")
+	u.running.RefuseCasts = writes && !bool(u.acceptsCasts)
 	u.planning.Bin = u.on.like.Bin
 	switch {
 	case cmd.Flags().Changed("limit"):

@@ -43,11 +43,11 @@ type Config struct {
 	Join      []string // Listen addresses of existing members
 	GossipKey []byte   // 16, 24 or 32 bytes that encrypt gossip and are required to join; nil uses the cluster's key
 
-	Insecure   bool                // accept connections without TLS from any address
-	TokenFile  string              // file with the join token; read only until the node has a certificate
-	TLS        pki.Files           // externally issued certificates for client connections
-	TLSRoles   map[string]pki.Role // roles of clients with such certificates, by common name
-	LocalRoles map[string]pki.Role // roles of local operating system accounts, by name
+	Insecure   bool                    // accept connections without TLS from any address
+	TokenFile  string                  // file with the join token; read only until the node has a certificate
+	TLS        pki.Files               // externally issued certificates for client connections
+	TLSRoles   map[string]pki.Role     // roles of clients with such certificates, by common name
+	LocalRoles map[string]pki.Identity // of local operating system accounts, by name
 
 	Declared Declared // the primary and the retention with which a new cluster begins
 
@@ -119,7 +119,6 @@ func Defaults() Config {
 		Direct: 3, Shards: placement.DefaultShards, SegmentBlocks: pg.SegmentBlocks, DeadAfter: 5 * time.Minute, SlotGrace: time.Hour,
 		CacheBytes: 56 << 20, RunBytes: 32 << 20, SpoolKeep: 1 << 30, Wait: 10 * time.Second,
 		CollectRate: 32 << 20, HorizonGrace: 2 * time.Second,
-		LocalRoles:   map[string]pki.Role{"postgres": pki.Reader},
 		ArchiveEvery: 10 * time.Second, BackupEvery: 30 * time.Minute, TakeoverAfter: time.Minute, GCGrace: time.Hour, DroppedHour: time.Hour,
 	}
 }

@@ -32,6 +32,7 @@ import (
 	"everpage/cmd/node/internal/replicate"
 	"everpage/cmd/node/internal/retention"
 	"everpage/cmd/node/internal/rpc"
+	"everpage/pageapi"
 	"everpage/wal/pg"
 )
 
@@ -173,6 +174,8 @@ func (s *source) assemble(ctx context.Context, started time.Time) (err error) {
 	})
 	waiter := latest.New(s.follower.Connector(), inquiry.Remote(s.follower.AskSender), s.store, s.cluster.State, s.follower.RecordEnd, s.log)
 	s.services = rpc.New(rpc.Options{
+		DeclaresRetention: cfg.Declared.Retention != nil && s.cluster.State().SourceName() == pageapi.DefaultSource,
+
 		Node:           cfg.Node,
 		ClusterName:    cfg.Cluster,
 		Version:        Version(),

@@ -84,8 +84,12 @@ func (r *runner) attach(ctx context.Context, l *lock, password string) error {
 	if err != nil {
 		return err
 	}
-	_, err = admin.AttachHolder(ctx, &pb.AttachHolderRequest{Tenure: l.claim.Tenure, Password: password})
-	return pageapi.CallError(address, err)
+	attached, err := admin.AttachHolder(ctx, &pb.AttachHolderRequest{Tenure: l.claim.Tenure, Password: password})
+	if err != nil {
+		return pageapi.CallError(address, err)
+	}
+	r.Log.Info(`the retention of the new database is set; "everpage retention set" changes it`, "retention", attached.Retention)
+	return nil
 }
 
 const attachTimeout = time.Minute

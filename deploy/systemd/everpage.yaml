@@ -17,6 +17,9 @@ data: /var/lib/everpage
 #join: 10.0.0.6:5430
 #token-file: /etc/everpage/node-secrets/token
 
+# If the source "default" has its servers on this machine, this lets their account restore it and fetch its WAL.
+#local-roles: postgres=reader:default
+
 # The object store, which keeps a backup of all history and WAL.
 #store: s3://bucket/prefix
 #store-credentials-file: /etc/everpage/node-secrets/store-credentials

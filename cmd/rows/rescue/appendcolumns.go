@@ -275,8 +275,13 @@ func (a *appender) warnOfUnconfirmed(ctx context.Context) error {
 		for _, row := range rows {
 			names = append(names, row[0])
 		}
-		a.result.Warnings = append(a.result.Warnings, fmt.Sprintf("%s rescued rows get old values with only a cast, among them %s: %s; "+
-			"if it did more than a cast, repeat that for these rows", rows[0][1], strings.Join(names, ", "), m.reason))
+		warning := fmt.Sprintf("%s rescued rows get old values with only a cast, among them %s: %s; "+
+			"--accept casts writes them; if it did more than a cast, repeat that for these rows afterwards",
+			rows[0][1], strings.Join(names, ", "), m.reason)
+		if a.RefuseCasts {
+			return fmt.Errorf("a migration may have changed values in another way: %s", warning)
+		}
+		a.result.Warnings = append(a.result.Warnings, warning)
 	}
 	return nil
 }

@@ -25,6 +25,7 @@ type Request struct {
 	AllowDuplicates bool // append even if no unique key identifies the rows that the target already has
 	SkipConflicts   bool // keep the target's version of a row or large object that differs, instead of failing
 	TrustKeys       bool // where the history cannot tell, a row that has the key of an old one is the same row
+	RefuseCasts     bool // fail instead of writing values that no witness of a migration has confirmed
 }
 
 // Result reports what was copied. Its texts are in UTF-8.

@@ -257,6 +257,8 @@ func TestCreationOnNewNodes_Slow(t *testing.T) {
 		t.Error("the spare has tried to become the first holder")
 	}
 	m.wantNoLogin()
+	wantText(t, log, "retention=7d")
+	wantText(t, m.node().Must(t, "retention", "show"), "retention 7d")
 	want(t, m.url(), "show max_wal_senders", "10")
 	shows(t, m.node(), 0, "status", "^spare .*"+spare.Address+"$", `ANY 2 \("node1", "node2", "node3"\)$`)
 	m.node().Must(t, "verify")

@@ -66,6 +66,13 @@ func TestRemarksOnXID_Slow(t *testing.T) {
 			}
 		})
 	}
+	t.Run("a reused ID is not applied", func(t *testing.T) {
+		uri := servers.primary.URI("postgres")
+		apply := slices.Concat([]string{"undo", "--xid", reused, "--into", uri, "--apply"}, common)
+		refused(t, n, 1, []string{note, "add --branch 2"}, apply...)
+		want(t, uri, "select count(*) from log where i = 2", "1")
+		run(t, "undo", "--xid", reused, "--branch", "2", "--file", "-")
+	})
 	t.Run("equal row in the lost lineage", func(t *testing.T) {
 		r := n.Run(t.Context(), slices.Concat([]string{"undo", "--xid", reused, "--branch", "1"}, common)...)
 		wantText(t, fmt.Sprint(r.Stdout, "exit code ", r.Code), "wrote an equal row (transaction "+refill+")", "exit code 7")

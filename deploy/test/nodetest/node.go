@@ -131,7 +131,8 @@ func (n *Node) StartAgain(ctx context.Context) error {
 	args = append(args, n.cfg.Binary, "serve", "--data", n.cfg.Data, "--listen", listen, "--http", "", "--raft", free, "--gossip", free)
 	args = append(args, n.cfg.Args...)
 	cmd := exec.Command(args[0], args[1:]...)
-	cmd.Env = append(os.Environ(), n.cfg.Env...)
+	// The servers of tests run as that account, and their standbys fetch WAL from the node.
+	cmd.Env = slices.Concat([]string{"EVERPAGE_LOCAL_ROLES=postgres=reader"}, os.Environ(), n.cfg.Env)
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	cmd.Stderr = n.log.file
 	offset, err := n.log.size()

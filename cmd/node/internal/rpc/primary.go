@@ -204,8 +204,22 @@ func (a *admin) ReleaseLock(ctx context.Context, req *pb.ReleaseLockRequest) (*p
 
 // AttachHolder implements pb.AdminServiceServer.
 func (a *admin) AttachHolder(ctx context.Context, req *pb.AttachHolderRequest) (*pb.AttachHolderResponse, error) {
-	return &pb.AttachHolderResponse{}, adminError(a.n.failover.AttachSeed(ctx, req.Tenure, req.Password))
+	if err := a.n.failover.AttachSeed(ctx, req.Tenure, req.Password); err != nil {
+		return nil, adminError(err)
+	}
+	s := a.n.cluster.State()
+	retention := &command.SetRetention{Retention: s.Retention, Bytes: s.RetentionBytes}
+	if *retention == (command.SetRetention{}) && !a.n.opt.DeclaresRetention {
+		retention.Retention = firstRetention
+		if _, err := a.n.cluster.Propose(ctx, retention); err != nil {
+			return nil, adminError(err)
+		}
+	}
+	return &pb.AttachHolderResponse{Retention: retention.String()}, nil
 }
+
+// firstRetention applies to a new database whose source has none. Its history would otherwise grow until the nodes are full.
+const firstRetention = 7 * 24 * time.Hour
 
 // IssueServerCertificate implements pb.AdminServiceServer.
 func (a *admin) IssueServerCertificate(_ context.Context, req *pb.IssueEndpointCertificateRequest) (*pb.IssueCertificateResponse, error) {

@@ -47,6 +47,8 @@ type Options struct {
 	Address                    string        // of this node's page service
 	Dialer                     *link.Dialer  // connects to it, and to the others
 
+	// DeclaresRetention says that the node's settings give the source its first retention, which may be forever.
+	DeclaresRetention bool
 	// PasswordRemedy says how to give a followed server's password to the cluster.
 	PasswordRemedy func(conninfo string, kind pg.ServerKind) string
 	// Unused lists the keys of the node's configuration file that have no effect on it.

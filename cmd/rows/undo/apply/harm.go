@@ -42,6 +42,10 @@ func (s *step) warnings(db database, rows int64) ([]string, error) {
 	if err != nil {
 		return nil, err
 	}
+	if len(warnings) > 0 && s.program.options.RefuseCasts {
+		return nil, fmt.Errorf("nothing was written, because a migration may have changed values in another way: %s",
+			strings.Join(warnings, "; "))
+	}
 	for _, subscription := range s.program.subscriptions[s.dest.oid] {
 		warnings = append(warnings, fmt.Sprintf("the undo of %s writes %s of %s, which subscription %s feeds: the publisher does not get them, "+
 			"and replication can stop on a duplicate key when its own rows are repaired; "+
@@ -114,7 +118,7 @@ func (s *step) conversionWarnings(db database) (warnings []string, _ error) {
 			return nil, err
 		}
 		warnings = append(warnings, fmt.Sprintf("old values return with only a cast in %s of %s (%s): %s; "+
-			"if it did more than a cast, repeat that for these rows",
+			"--accept casts writes them; if it did more than a cast, repeat that for these rows afterwards",
 			report.CountRows(counts[0]), s.tableName(), names, found[i].reason))
 	}
 	return warnings, nil

@@ -11,6 +11,7 @@ import (
 type Options struct {
 	Merge         bool   // also revert the rows in which later updates changed only other columns
 	SkipConflicts bool   // leave rows in conflict alone, instead of failing
+	RefuseCasts   bool   // fail instead of writing values that no witness of a migration has confirmed
 	SettingsOf    string // the role under whose settings values are computed; empty for the connecting one
 
 	WholeRows bool           // a row in which Merge would leave more than stamps is a conflict; for --skip-transactions
