@@ -55,11 +55,12 @@ func TestUnconfirmedCastIsRefused_Slow(t *testing.T) {
 	s.commit("alter table items alter price type bigint using abs(price)")
 	const rows = "select count(*) from items"
 
-	s.wantOutput(0, "--accept casts", xid)
-	s.wantOutput(1, "--accept casts", xid, s.into()...)
-	s.wantOutput(1, "--accept casts", xid, "--file", "-")
+	advice := []string{"--accept casts"}
+	refused(t, s.node, 0, advice, s.args(xid)...)
+	refused(t, s.node, 1, advice, s.args(xid, s.into()...)...)
+	refused(t, s.node, 1, advice, s.args(xid, "--file", "-")...)
 	rescue := append([]string{"rescue", "items", "--xid", xid, "--before", "--append", "--into", s.primary.URI("postgres")}, s.common...)
-	refused(t, s.node, 1, []string{"--accept casts"}, rescue...)
+	refused(t, s.node, 1, advice, rescue...)
 	s.want(rows, "3")
 
 	s.undo(0, xid, append(s.into(), "--accept", "casts")...)
