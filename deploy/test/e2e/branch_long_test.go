@@ -91,6 +91,9 @@ func TestBranchesOfAllMajors(t *testing.T) {
 				for _, gid := range child.MustSQL(t, "postgres", "select gid from pg_prepared_xacts") {
 					child.MustSQL(t, "postgres", fmt.Sprintf("commit prepared '%s'", gid[0]))
 				}
+				for _, table := range child.MustSQL(t, "postgres", "select oid::regclass from pg_class where relkind = 'r' and relpersistence = 'u'") {
+					child.MustSQL(t, "postgres", "truncate "+table[0]) // its rows would keep the branch awake
+				}
 			}
 			for step := range 8 {
 				switch step {
