@@ -150,9 +150,12 @@ func TestFindingsOfTheMaskingStopARefresh_Slow(t *testing.T) {
 	n := newNode(t)
 	s := shopPrimary(t, n)
 	d := newEndpoint(t, n)
+	s.MustSQL(t, "shop", "set app.key = ''", "alter system set app.key = 'secret'", "select pg_reload_conf()")
+	eventually(t, "the server has the setting", func() (bool, string) {
+		return mustQuery(t, s.URI("shop"), "select current_setting('app.key', true)") == "secret", ""
+	})
 	s.MustSQL(t, "shop", "create table people as select id, 'person' || id || '@mail.example' as email from generate_series(1, 50) id",
-		`create table "Sign-ins" (claims jsonb)`, "set app.key = ''", "alter system set app.key = 'secret'", "select pg_reload_conf()",
-		"alter database shop set app.salt = 'secret'", "alter database shop set work_mem = '5MB'")
+		`create table "Sign-ins" (claims jsonb)`, "alter database shop set app.salt = 'secret'", "alter database shop set work_mem = '5MB'")
 	caughtUp(t, n, s)
 	const script = "update people set email = id || '@masked.example'"
 	staging := d.branch(n, "create", "staging", "--init", scriptFile(t, script))

@@ -56,10 +56,10 @@ func TestUnconfirmedCastIsRefused_Slow(t *testing.T) {
 	const rows = "select count(*) from items"
 
 	advice := []string{"--accept casts"}
-	refused(t, s.node, 0, advice, s.args(xid)...)
+	wantText(t, s.node.Must(t, s.args(xid)...), advice...)
 	refused(t, s.node, 1, advice, s.args(xid, s.into()...)...)
 	refused(t, s.node, 1, advice, s.args(xid, "--file", "-")...)
-	rescue := append([]string{"rescue", "items", "--xid", xid, "--before", "--append", "--into", s.primary.URI("postgres")}, s.common...)
+	rescue := append([]string{"rescue", "items", "--xid", xid, "--before", "--append", "--as", "items", "--into", s.primary.URI("postgres")}, s.common...)
 	refused(t, s.node, 1, advice, rescue...)
 	s.want(rows, "3")
 

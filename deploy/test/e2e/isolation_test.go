@@ -285,9 +285,9 @@ func TestCloneSeesOnlyItself_Slow(t *testing.T) {
 		for clone, network := range map[string]bool{"offline": false, "online": true} {
 			o.must(t, "create", clone, "--copy", fmt.Sprint("--allow-network=", network))
 			state := o.state(t, clone)
-			var reaches []string
+			reaches := []string{"datalink"}
 			if network {
-				reaches = []string{"port", "datalink"}
+				reaches = append(reaches, "port")
 			}
 			for text, names := range map[string][]string{
 				"all files": {"read", "write"}, "through /proc": {"proc", "list"}, "list of processes": {"list"}, "signals": {"signal"},

@@ -21,8 +21,8 @@ func CanConfine() error {
 	if architecture.calls == nil {
 		return fmt.Errorf("system calls cannot be filtered on %s", runtime.GOARCH)
 	}
-	if _, err := unix.PrctlRetInt(unix.PR_GET_SECCOMP, 0, 0, 0, 0); err != nil {
-		return errors.New("the kernel lacks seccomp")
+	if _, _, errno := unix.Syscall(unix.SYS_SECCOMP, unix.SECCOMP_SET_MODE_FILTER, 0, 0); errno != unix.EFAULT { // there is no program
+		return fmt.Errorf("seccomp is not available: %w", errno)
 	}
 	if os.Geteuid() != 0 && landlockABI() < filesSince { // root starts the server under another account
 		return errors.New("the kernel lacks Landlock of Linux 6.2")
