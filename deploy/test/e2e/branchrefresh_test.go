@@ -148,12 +148,8 @@ func TestRefreshIsChecked_Slow(t *testing.T) {
 func TestFindingsOfTheMaskingStopARefresh_Slow(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)
-	s := shopPrimary(t, n)
+	s := shopPrimary(t, n, map[string]string{"app.key": "secret"})
 	d := newEndpoint(t, n)
-	s.MustSQL(t, "shop", "set app.key = ''", "alter system set app.key = 'secret'", "select pg_reload_conf()")
-	eventually(t, "the server has the setting", func() (bool, string) {
-		return mustQuery(t, s.URI("shop"), "select current_setting('app.key', true)") == "secret", ""
-	})
 	s.MustSQL(t, "shop", "create table people as select id, 'person' || id || '@mail.example' as email from generate_series(1, 50) id",
 		`create table "Sign-ins" (claims jsonb)`, "alter database shop set app.salt = 'secret'", "alter database shop set work_mem = '5MB'")
 	caughtUp(t, n, s)
