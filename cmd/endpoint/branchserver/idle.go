@@ -89,8 +89,9 @@ func (s *server) mayBeInTransaction(ctx context.Context) bool {
 	return err != nil || len(rows) > 0
 }
 
-// readAlteredSettings returns the file that ALTER SYSTEM writes.
-const readAlteredSettings = "SELECT coalesce(pg_read_binary_file('postgresql.auto.conf', 0, 1048576, true), '')"
+// readAlteredSettings returns the settings in the file that ALTER SYSTEM writes.
+const readAlteredSettings = `SELECT ARRAY(SELECT DISTINCT (lower(name), setting)::text FROM pg_file_settings
+	WHERE sourcefile LIKE '%/postgresql.auto.conf' ORDER BY 1)`
 
 // mayHaveUnloggedState returns false if no unlogged table has a page, and ALTER SYSTEM has changed nothing.
 func (s *server) mayHaveUnloggedState(ctx context.Context) bool {

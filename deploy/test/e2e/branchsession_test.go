@@ -105,4 +105,6 @@ func TestUnloggedRowsKeepABranchAwake_Slow(t *testing.T) {
 
 	mustQuery(t, dev, "alter system set work_mem = '7MB'")
 	queryFails(t, next, "select", "ALTER SYSTEM")
+	mustQuery(t, dev, "alter system reset work_mem")
+	eventually(t, "the branch makes room again", nextWakes)
 }

@@ -58,7 +58,8 @@ test_compose() {
 	follow deploy/compose "Undo an accident"
 	not_logged "note: copying all"
 	expect "the orders after the undo" 2001 "$(shop "select count(*) from orders")"
-	expect "whether a clone reaches the primary" yes "$(reaches_db)"
+	expect "whether a clone reaches the primary" no "$(reaches_db)"
+	trigger_is_offline "host=db user=postgres" pod exec everpage-everpage-1 everpage
 	pod diff everpage-everpage-1 >"$work/log"
 	not_logged PG_VERSION # the awake branch is in a volume
 	compose logs everpage >"$work/log"

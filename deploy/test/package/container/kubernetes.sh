@@ -49,6 +49,7 @@ test_kubernetes() {
 	member 1 undo "$xid" --into "host=db.example user=postgres dbname=postgres" --apply >"$work/log" 2>&1 || fail "$(cat "$work/log")"
 	expect "the orders after the undo" 2001 "$(query "select count(*) from orders")"
 	member 2 branch exec dev -- psql -Xqc "delete from orders where id > 1010"
+	trigger_is_offline "host=db.example user=postgres" member 2
 
 	step "a pod is lost"
 	kube delete pod everpage-1 >/dev/null

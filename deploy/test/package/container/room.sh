@@ -90,6 +90,15 @@ accident() {
 	"$@" "insert into orders values (2001, 'later')"
 }
 
+# trigger_is_offline CONNINFO EVERPAGE… lets a trigger on the branch dev connect to the primary, which must fail.
+trigger_is_offline() {
+	! "${@:2}" branch exec dev -- psql -Xqc "create extension dblink;
+		create function call_home() returns trigger language plpgsql as \$\$begin perform dblink_connect('$1'); return null; end\$\$;
+		create trigger home after insert on orders execute function call_home(); insert into orders values (0)" >"$work/log" 2>&1 ||
+		fail "a trigger on a branch has connected to the primary"
+	logged "could not establish connection"
+}
+
 # browse DIRECTORY COMMAND opens the link that the command prints in Chromium, and looks at the accident and the branch.
 browse() {
 	[ -e "$work/browser" ] || go test -c -vet=off -tags long,pebblegozstd -o "$work/browser" ./cmd/console
