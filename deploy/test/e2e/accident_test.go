@@ -79,6 +79,7 @@ type accidentRound struct {
 
 	byScript bool
 	narrow   string          // flags that the user adds to the printed command
+	casts    bool            // the user knows that a later migration has only cast the values
 	choice   string          // a flag that deletes rows, which changes must offer and the user takes
 	remedies []string        // if a conflict is expected: flags of the printed commands to follow, by preference
 	kept     []string        // what the report must list as kept
@@ -250,6 +251,10 @@ func (r *accidentRound) check(twice bool) {
 	}
 	command += r.narrow
 	v := r.undo(command)
+	if r.casts && v.Code == 1 && strings.Contains(v.Stderr, "--accept casts") {
+		command += " --accept casts"
+		v = r.undo(command)
+	}
 	switch {
 	case r.lost != nil:
 		r.checkRefusal(v)

@@ -208,6 +208,7 @@ var accidentKinds = map[string]func(*accidentRound){
 		t := r.tables[len(r.tables)-1]
 		r.accident(r.deletion(t, "tenant > 0"))
 		r.to = r.position() // or else the dropped column is the likelier accident
+		r.casts = true
 		r.both(t.sql(`set local session_replication_role = replica; alter table $t add wider numeric(14, 2) default 0;
 update $t set wider = amount; alter table $t drop amount; alter table $t rename wider to amount`))
 	},

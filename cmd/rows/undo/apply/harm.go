@@ -43,7 +43,7 @@ func (s *step) warnings(db database, rows int64) ([]string, error) {
 		return nil, err
 	}
 	if len(warnings) > 0 && s.program.options.RefuseCasts {
-		return nil, fmt.Errorf("nothing was written, because a migration may have changed values in another way: %s",
+		return nil, fmt.Errorf("a migration may have changed values in another way: %s",
 			strings.Join(warnings, "; "))
 	}
 	for _, subscription := range s.program.subscriptions[s.dest.oid] {
