@@ -30,7 +30,7 @@ func TestBranchesOutliveTheirRefresh(t *testing.T) {
 	caughtUp(t, n, s)
 
 	// begin starts a refresh that waits in its script, and returns once that has a server.
-	begin := func(ctx context.Context, seconds string) <-chan nodetest.Result {
+	begin := func(ctx context.Context, seconds string, flags ...string) <-chan nodetest.Result {
 		t.Helper()
 		servers := func() int {
 			log, _ := os.ReadFile(d.log)
@@ -39,7 +39,7 @@ func TestBranchesOutliveTheirRefresh(t *testing.T) {
 		before, result := servers(), make(chan nodetest.Result, 1)
 		script := scriptFile(t, "update orders set what = 'unfinished'; commit; select pg_sleep("+seconds+")")
 		go func() {
-			result <- n.Run(ctx, "branch", "reset", "staging", "latest", "--endpoint", d.address(), "--init", script)
+			result <- n.Run(ctx, append([]string{"branch", "reset", "staging", "latest", "--endpoint", d.address(), "--init", script}, flags...)...)
 		}()
 		eventually(t, "the refresh has a server", func() (bool, string) { return servers() > before, "" })
 		return result
@@ -92,9 +92,9 @@ func TestBranchesOutliveTheirRefresh(t *testing.T) {
 		backup, gc := n.Run(t.Context(), "backup", "now"), n.Run(t.Context(), "gc")
 		return backup.Code == 0 && n.Run(t.Context(), "lsn", "--name", "before_accident").Code != 0, backup.Stderr + gc.Stderr
 	})
-	mustName(t, n, 1, "public.orders.ship_to", "branch", "reset", "staging", "latest")
+	code := mustName(t, n, 1, "public.orders.ship_to", "branch", "reset", "staging", "latest")
 
-	fifth := begin(t.Context(), "600")
+	fifth := begin(t.Context(), "600", "--accept", code)
 	eventually(t, "the backup is complete", func() (bool, string) {
 		backup := n.Run(t.Context(), "backup", "now")
 		return backup.Code == 0, backup.Stderr
@@ -110,7 +110,7 @@ func TestBranchesOutliveTheirRefresh(t *testing.T) {
 	if faults := maskingFaults(t, n); !strings.Contains(faults, "ship_to") {
 		t.Errorf("after the recovery, doctor reports %q", faults)
 	}
-	code := mustName(t, n, 1, "public.orders.ship_to", "branch", "reset", "staging", "latest")
+	code = mustName(t, n, 1, "public.orders.ship_to", "branch", "reset", "staging", "latest")
 	want(t, d.branch(n, "reset", "staging", "latest", "--accept", code), summary, "50 first")
 }
 

@@ -111,8 +111,13 @@ func TestBranchesAreResetAndRestored(t *testing.T) {
 	n.Must(t, "retention", "set", "64kB", "--yes")
 	check := func() {
 		t.Helper()
-		for name, value := range map[string]string{"team/staging": "50 second", "feature/Old": "1000 first", "nested": "1000 first", "dev": "35 second"} {
+		for name, value := range map[string]string{"team/staging": "50 second", "dev": "35 second"} {
 			want(t, d.branch(n, "url", name), summary, value)
+		}
+		for _, outdated := range []string{"feature/Old", "nested"} { // only an admin can still get their data
+			queryFails(t, d.branch(n, "url", outdated), summary, "predates the current masking script")
+			want(t, d.branch(n, "create", "probe", "--from", outdated), summary, "1000 first")
+			n.Must(t, "branch", "rm", "probe")
 		}
 		again := restore(revert...)
 		want(t, d.branch(n, "url", "dev"), summary, "10 second")
