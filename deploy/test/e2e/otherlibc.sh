@@ -34,6 +34,7 @@ install() {
 
 # The mounts are in a namespace of their own, and end with the command.
 run() {
+	[ -d "$root" ] || { echo "run $0 without arguments first" >&2; exit 1; }
 	libraries=/usr/lib/$(uname -m)-linux-gnu
 	# The control files of some extensions, such as PostGIS, are links through /etc/alternatives.
 	for dir in /dev /proc /etc/alternatives /usr/lib/postgresql /usr/share/postgresql /usr/share/zoneinfo; do
