@@ -119,7 +119,7 @@ func (c *Clone) sandboxOf(ctx context.Context, h Home, namespaces bool) sandbox.
 	if c.Partial {
 		s.Supply = h.supplyOf(c.Name)
 	}
-	if (c.Phase == Unchecked && c.Network) || (!namespaces && !c.Network) { // the latter gets its TCP clients through the gate
+	if c.Phase == Unchecked && c.Network {
 		s.Args = append(s.Args, "-h", "")
 	}
 	if !namespaces {
@@ -169,8 +169,12 @@ func (c *Clone) prepareServer(ctx context.Context, h Home) (l launch, err error)
 		if c.Untrusted {
 			return l, fmt.Errorf("a developer's server requires the sandbox: %w", why)
 		}
-		if err := sandbox.CanConfine(); err != nil && !c.Network {
-			return l, noSandboxError(fmt.Sprintf("%v, and %v", why, err))
+		unconfined := sandbox.CanConfine()
+		if c.Port != 0 {
+			unconfined = errPortNeedsNetwork
+		}
+		if unconfined != nil && !c.Network {
+			return l, noSandboxError(fmt.Sprintf("%v, and %v", why, unconfined))
 		}
 		fmt.Fprintln(log, "LOG:  starting without namespaces:", why)
 		l.private = c.Phase == Unchecked

@@ -155,6 +155,9 @@ func (r *Request) adaptIsolation(ctx context.Context) error {
 		return fmt.Errorf("a developer's branch requires the sandbox, which this machine cannot create (%s); %s", why, allowNamespaces)
 	}
 	whyUnconfined, err := r.Supervisor.whyNot(ctx, confining)
+	if r.Port != 0 {
+		whyUnconfined = errPortNeedsNetwork.Error()
+	}
 	if err != nil || whyUnconfined == "" {
 		return err
 	}
@@ -168,6 +171,8 @@ func (r *Request) adaptIsolation(ctx context.Context) error {
 	})
 	return nil
 }
+
+var errPortNeedsNetwork = errors.New("without them, --port needs the machine's network")
 
 func noSandboxError(why string) error {
 	return fmt.Errorf("%w cannot isolate the clone (%s). Accept that with --allow-no-sandbox, or %s. "+

@@ -185,6 +185,9 @@ clients can also connect to localhost, with the password that their role had at 
 			short, cancel := context.WithTimeout(ctx, g.timeout)
 			defer cancel()
 			if err == nil && kind.standby {
+				err = checkStandbyAccount(short, g, r.User)
+			}
+			if err == nil && kind.standby {
 				r.Kind = clone.KindStandby
 				pos, r.Standby, err = newStandby(short, g, client, kind.primary)
 			}

@@ -1,6 +1,8 @@
 package main
 
 import (
+	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -9,6 +11,9 @@ import (
 	"os/user"
 	"strconv"
 	"syscall"
+
+	"everpage/cmd/clone"
+	"everpage/pageapi"
 )
 
 // checkRestoreCommand refuses a standby whose owner could not run its restore_command. The server would stop at its
@@ -43,5 +48,34 @@ func checkRestoreCommand(ctx context.Context, g *globals, o owner) error {
 			return fmt.Errorf("user %s, who will own the standby, cannot %s %s, which its restore_command needs; grant that permission, or use a copy that the user can %[2]s", name, need.verb, need.path)
 		}
 	}
-	return nil
+	return checkLocalRole(ctx, g, as)
+}
+
+// checkLocalRole refuses a standby whose account the nodes do not admit. Root, who runs this command, needs no certificate on a
+// node's machine, but the standby's restore_command does not run as root.
+func checkLocalRole(ctx context.Context, g *globals, as *syscall.Credential) error {
+	if g.access.TLS.Certificate != "" || os.Geteuid() != 0 {
+		return nil
+	}
+	program, err := os.Executable()
+	if err != nil {
+		return err
+	}
+	args := []string{"info", "--server", g.server, "--source", cmp.Or(g.source, pageapi.DefaultSource), fmt.Sprint("--insecure=", g.access.Insecure)}
+	probe := exec.CommandContext(ctx, program, args...)
+	probe.Dir, probe.Env, probe.SysProcAttr = "/", []string{}, &syscall.SysProcAttr{Credential: as}
+	_, err = probe.Output()
+	if refused, ok := errors.AsType[*exec.ExitError](err); ok {
+		return fmt.Errorf("the standby's account could not fetch WAL from the nodes: %s", bytes.TrimSpace(refused.Stderr))
+	}
+	return err
+}
+
+// checkStandbyAccount is checkLocalRole for the account of a clone.
+func checkStandbyAccount(ctx context.Context, g *globals, name string) error {
+	account, err := clone.AccountOf(name)
+	if err != nil {
+		return err
+	}
+	return checkLocalRole(ctx, g, &syscall.Credential{Uid: uint32(account.UID), Gid: uint32(account.GID)})
 }

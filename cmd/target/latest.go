@@ -74,7 +74,7 @@ func (r *Resolver) checkTimeIsKnown(p Point) error {
 	if !last.IsZero() {
 		known = fmt.Sprintf("the latest known time is '%s'; ", values.Time(pg.TimestampOf(last)))
 	}
-	return pageapi.Errorf(pageapi.Unavailable, "%w before %s, because %s; %sfor the latest state, use the target now",
+	return pageapi.Errorf(pageapi.Unavailable, "%w before %s, because %s; %sfor the latest state, use the time 'now'",
 		ErrUnknownTime, values.Time(pg.TimestampOf(p.Reading.At)), cause, known)
 }
 

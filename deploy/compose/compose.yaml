@@ -38,6 +38,7 @@ services:
       - --attach-primary=postgresql://replicator@db/postgres
       - --attach-password-file=/run/secrets/replicator
       - --attach-retention=7d
+      - --local-roles=postgres=reader:default # for the service restore
       - --prove-every=1d
       - --sql=0.0.0.0:5433
       - --console-listen=0.0.0.0:8430

@@ -39,7 +39,7 @@ func (s *source) HBA(ctx context.Context, m sqlproxy.Moment) (*hba.Rules, error)
 	return rules, nil
 }
 
-const hbaAdvice = `grant the attached role what "everpage attach --dry-run" lists, or specify rules with --hba FILE`
+const hbaAdvice = `give the attached role the grants that "everpage doctor" asks for, or specify rules with --hba FILE`
 
 // currentRules decides whether the stored rules may stand for the primary's. Those of an imported backup do, as they would
 // after its restore. Those of a base backup do not if the primary has run on.

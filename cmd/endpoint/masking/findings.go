@@ -45,5 +45,5 @@ func (r *run) checkFindings(context.Context) error {
 		list.WriteString("\n  " + f.description)
 		flags.WriteString(" --accept " + hint.Quote(f.name))
 	}
-	return fmt.Errorf("%w:%s\nchange the script, or if the branch's users may read the data as it is, add%s", ErrRefused, &list, &flags)
+	return fmt.Errorf("%w:%s\nchange the script, or if the branch's users may read the data as it is, repeat the command and add%s", ErrRefused, &list, &flags)
 }

@@ -276,10 +276,10 @@ func (a *appender) warnOfUnconfirmed(ctx context.Context) error {
 			names = append(names, row[0])
 		}
 		warning := fmt.Sprintf("%s rescued rows get old values with only a cast, among them %s: %s; "+
-			"--accept casts writes them; if it did more than a cast, repeat that for these rows afterwards",
+			"if it did more than a cast, repeat that for these rows",
 			rows[0][1], strings.Join(names, ", "), m.reason)
 		if a.RefuseCasts {
-			return fmt.Errorf("a migration may have changed values in another way: %s", warning)
+			return fmt.Errorf("check that a later migration has only cast the values, and then add --accept casts\n%s", warning)
 		}
 		a.result.Warnings = append(a.result.Warnings, warning)
 	}

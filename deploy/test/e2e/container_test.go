@@ -41,6 +41,10 @@ func TestInAnOrdinaryContainer_Slow(t *testing.T) {
 		expect(true, text, "attach", s.URI("postgres"), "--dry-run")
 	}
 	expect(false, "cannot mount", "clone", "create", "a", "--mount")
+	port := fmt.Sprint("--port=", freePort(t))
+	expect(false, "Accept that with --allow-no-sandbox", "clone", "create", "a", port)
+	expect(true, "can reach the network", "clone", "create", "a", port, "--allow-no-sandbox")
+	expect(true, "", "clone", "rm", "a")
 	expect(true, "note: copying only", "undo", "--xid", xid, "--into", s.URI("postgres"), "--apply")
 	want(t, s.URI("postgres"), "select sum(quantity) from orders", "200")
 

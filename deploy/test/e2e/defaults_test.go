@@ -35,6 +35,8 @@ func TestLocalAccountReadsOnlyItsSource_Slow(t *testing.T) {
 	if out, err := asPostgres(n, "default"); err == nil || !strings.Contains(out, "--local-roles "+account.Username+"=reader:SOURCE") {
 		t.Errorf("by default: %v: %s", err, out)
 	}
+	noRole := []string{"the standby's account", "--local-roles"}
+	refused(t, n, 1, noRole, "clone", "create", "standby", "--standby", "--source", "default", "--clones", newCloneHome(t, n).Dir)
 	restart(account.Username + "=reader:billing")
 	if out, err := asPostgres(n, "billing"); err != nil {
 		t.Errorf("its own source: %v: %s", err, out)

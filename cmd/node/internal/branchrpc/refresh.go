@@ -128,7 +128,7 @@ func (s *Service) columnsAtFork(ctx context.Context, b *command.NamedBranch) (co
 func unacceptedError(name string, added command.Additions) error {
 	return fmt.Errorf("branch %q was not refreshed, because developers can reach it, and these tables and columns were added "+
 		"after its script was accepted: %s\n"+
-		"if they need masking, add --init with a changed script; once developers may read what the script leaves, add --accept %s",
+		"once the script of the branch, or of --init, masks those that need it, repeat the command and add --accept %s",
 		name, added.List(command.MaxAdditions), added.Code())
 }
 

@@ -43,8 +43,8 @@ func (s *step) warnings(db database, rows int64) ([]string, error) {
 		return nil, err
 	}
 	if len(warnings) > 0 && s.program.options.RefuseCasts {
-		return nil, fmt.Errorf("a migration may have changed values in another way: %s",
-			strings.Join(warnings, "; "))
+		return nil, fmt.Errorf("check that a later migration has only cast the values, and then add --accept casts\n%s",
+			strings.Join(warnings, "\n"))
 	}
 	for _, subscription := range s.program.subscriptions[s.dest.oid] {
 		warnings = append(warnings, fmt.Sprintf("the undo of %s writes %s of %s, which subscription %s feeds: the publisher does not get them, "+
@@ -118,7 +118,7 @@ func (s *step) conversionWarnings(db database) (warnings []string, _ error) {
 			return nil, err
 		}
 		warnings = append(warnings, fmt.Sprintf("old values return with only a cast in %s of %s (%s): %s; "+
-			"--accept casts writes them; if it did more than a cast, repeat that for these rows afterwards",
+			"if it did more than a cast, repeat that for these rows (writing them requires --accept casts)",
 			report.CountRows(counts[0]), s.tableName(), names, found[i].reason))
 	}
 	return warnings, nil
