@@ -87,11 +87,12 @@ func fence(b *command.NamedBranch) {
 func supersede(s *State, old, next *command.NamedBranch) {
 	s.Named = s.Named.with(func(b *command.NamedBranch) bool { return b == old }, func(b *command.NamedBranch) {
 		b.SupersededUS, b.Password, b.ExpiresUS, b.Notes = max(next.CreatedUS, next.RestoredUS, 1), "", 0, nil
-		if fence(b); !b.Masks() {
+		fence(b)
+		if !b.Masks() {
 			b.Init = ""
 		}
 	})
-	if next.Masks() && (next.Init != old.Init || old.KeepLargeObjects && !next.KeepLargeObjects) {
+	if next.Masks() && (next.Init != old.Init || (old.KeepLargeObjects && !next.KeepLargeObjects)) {
 		s.Named = s.Named.with(
 			func(b *command.NamedBranch) bool { return s.Named.descends(b, old.Name) },
 			func(b *command.NamedBranch) {

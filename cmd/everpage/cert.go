@@ -208,9 +208,10 @@ masked by an --init script, or a source, whose data it can then read unmasked.`,
 			}
 			for i := range sources {
 				id, err := g.branchID(cmd.Context(), sources[i])
-				if sources[i] = id; err != nil {
+				if err != nil {
 					return err
 				}
+				sources[i] = id
 			}
 			sources = slices.Compact(slices.Sorted(slices.Values(sources)))
 			errs := []error{pki.Identity{Role: pki.Role(role), Sources: sources}.CheckLimit()}
@@ -220,7 +221,7 @@ masked by an --init script, or a source, whose data it can then read unmasked.`,
 			if err := errors.Join(errs...); err != nil {
 				return usageError{fmt.Errorf("--source: %w", err)}
 			}
-			if developer := pki.Role(role) == pki.Developer; developer && quota == 0 || !developer && cmd.Flags().Changed("quota") {
+			if developer := pki.Role(role) == pki.Developer; (developer && quota == 0) || (!developer && cmd.Flags().Changed("quota")) {
 				return usageError{errors.New("--quota must be at least 1, and applies only to the role developer")}
 			} else if !developer {
 				quota = 0
@@ -239,7 +240,9 @@ masked by an --init script, or a source, whose data it can then read unmasked.`,
 				if err != nil {
 					return err
 				}
-				a, err := issue(ctx, admin, &pb.IssueCertificateRequest{Name: args[0], Role: role, Seconds: uint64(life / time.Second), Request: request, Sources: sources, Quota: quota})
+				a, err := issue(ctx, admin, &pb.IssueCertificateRequest{
+					Name: args[0], Role: role, Seconds: uint64(life / time.Second), Request: request, Sources: sources, Quota: quota,
+				})
 				if err != nil {
 					return err
 				}

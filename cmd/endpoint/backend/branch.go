@@ -32,7 +32,7 @@ func (c *Cluster) Branch(ctx context.Context, name string) (*sqlproxy.Branch, er
 	}
 	b, err := service.GetBranch(pageapi.WithSource(ctx, name), &pb.GetBranchRequest{})
 	err = pageapi.CallError(address, err)
-	if code := pageapi.CodeOf(err); code == pageapi.NotFound || code == pageapi.Invalid || err == nil && c.Only != "" && b.Source != c.Only {
+	if code := pageapi.CodeOf(err); code == pageapi.NotFound || code == pageapi.Invalid || (err == nil && c.Only != "" && b.Source != c.Only) {
 		return nil, nil
 	} else if err != nil {
 		return nil, err
@@ -52,7 +52,8 @@ func (c *Cluster) Branch(ctx context.Context, name string) (*sqlproxy.Branch, er
 	case b.Restricted && b.Outdated:
 		found.Closed = fmt.Errorf(`the data of branch %q predates the current masking script; run "everpage branch reset %[1]s latest"`, b.Name)
 	}
-	if found.Account = b.Name + "/" + b.Login; b.Restricted {
+	found.Account = b.Name + "/" + b.Login
+	if b.Restricted {
 		found.Account = "developer " + b.Owner
 	}
 	if c.HBAFile != "" {

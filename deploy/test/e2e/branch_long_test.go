@@ -104,7 +104,8 @@ func TestBranchesOfAllMajors(t *testing.T) {
 				default:
 					must(child.Pgbench(t.Context(), "-c", "3", "-t", fmt.Sprint(1+random.IntN(200))))
 				}
-				if before := mark(); step == 2 || step == 5 || random.IntN(2) == 0 {
+				before := mark()
+				if step == 2 || step == 5 || random.IntN(2) == 0 {
 					waitBranch(t, n, "child", "asleep")
 					if after := tableDigest(t, child); after != before {
 						t.Fatalf("after step %d and a sleep:\n%s\nbefore:\n%s", step, after, before)

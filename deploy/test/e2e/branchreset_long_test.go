@@ -143,7 +143,8 @@ func TestBranchesAreResetAndRestored(t *testing.T) {
 	})
 	d.stop(syscall.SIGTERM)
 	for _, node := range nodes {
-		if node.Kill9(); node.StartAgain(t.Context()) != nil {
+		node.Kill9()
+		if node.StartAgain(t.Context()) != nil {
 			t.Fatal("a node did not start again")
 		}
 	}
