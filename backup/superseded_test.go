@@ -88,10 +88,25 @@ func (a *aging) putRoot(s store.Store, root *Root) {
 func (a *aging) mend(s store.Store, hasWAL bool) (*Root, map[uint32]error) {
 	newest, err := ReadRoot(a.t.Context(), s)
 	a.must(err)
-	torn := Torn{Store: s, HasWAL: func(BranchRecord, pg.LSN, pg.LSN) (bool, error) { return hasWAL, nil }}
-	root, err := torn.Run(a.t.Context(), newest)
+	contents, err := ReadContents(a.t.Context(), s, newest, nil)
 	a.must(err)
-	return root, torn.Missing
+	contents.Archived = func(l BranchRecord, _ pg.LSN) pg.LSN {
+		if hasWAL {
+			return newest.LayersEnd(l.Branch)
+		}
+		return 0
+	}
+	reach, err := contents.Reach()
+	a.must(err)
+	missing := map[uint32]error{}
+	for _, family := range newest.families() {
+		for _, branch := range family {
+			if reach.Lineages[branch].Lender != nil {
+				missing[branch] = damageOf(reach.Needs, family...)
+			}
+		}
+	}
+	return reach.Root, missing
 }
 
 func TestCopyOfAStoreInUse(t *testing.T) {

@@ -197,11 +197,6 @@ func (u *Uploader) Now(ctx context.Context) error {
 	}
 }
 
-// Wanted always returns false.
-//
-// Deprecated: layers are merged without the page store's pages, so no shard has to be fetched for that.
-func (u *Uploader) Wanted(uint32, placement.Shard) bool { return false }
-
 // backoff is how often uploads and downloads that fail are tried again.
 var backoff = retry.Backoff{Min: time.Second, Max: 30 * time.Second}
 

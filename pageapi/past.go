@@ -7,6 +7,7 @@ import (
 	"sync"
 
 	"everpage/pageapi/datadir"
+	"everpage/pageapi/pgcatalog"
 	"everpage/wal/pg"
 	"everpage/wal/retry"
 )
@@ -53,9 +54,9 @@ func (p *Past) position(at pg.LSN) Position { return Position{Branch: p.branch, 
 func absence(err error) error {
 	switch CodeOf(err) {
 	case OutOfWindow:
-		return fmt.Errorf("%w: %w", datadir.ErrOutside, err)
+		return fmt.Errorf("%w: %w", pgcatalog.ErrOutside, err)
 	case NotFound:
-		return fmt.Errorf("%w: %w", datadir.ErrAbsent, err)
+		return fmt.Errorf("%w: %w", pgcatalog.ErrAbsent, err)
 	}
 	return err
 }
@@ -147,16 +148,16 @@ func (p *Past) Versions(ctx context.Context, page pg.PageKey, at pg.LSN, fn func
 }
 
 // Ended implements datadir.Past.
-func (p *Past) Ended(ctx context.Context, xid pg.TransactionID) (m datadir.Moment, ok bool, err error) {
+func (p *Past) Ended(ctx context.Context, xid pg.TransactionID) (m pgcatalog.Moment, ok bool, err error) {
 	return p.end(ctx, Target{Branch: p.branch, XID: &xid}, func(e CommitEntry) bool { return e.XID == xid })
 }
 
 // EndedAt implements datadir.Past.
-func (p *Past) EndedAt(ctx context.Context, end pg.LSN) (m datadir.Moment, ok bool, err error) {
+func (p *Past) EndedAt(ctx context.Context, end pg.LSN) (m pgcatalog.Moment, ok bool, err error) {
 	return p.end(ctx, Target{Branch: p.branch, LSN: end}, func(e CommitEntry) bool { return e.End == end })
 }
 
-func (p *Past) end(ctx context.Context, t Target, is func(CommitEntry) bool) (m datadir.Moment, ok bool, err error) {
+func (p *Past) end(ctx context.Context, t Target, is func(CommitEntry) bool) (m pgcatalog.Moment, ok bool, err error) {
 	r, err := p.client.Resolve(ctx, t)
 	if code := CodeOf(err); code == NotFound || code == OutOfWindow {
 		return m, false, nil
@@ -166,7 +167,7 @@ func (p *Past) end(ctx context.Context, t Target, is func(CommitEntry) bool) (m 
 	}
 	for _, e := range r.Around {
 		if is(e) {
-			return datadir.Moment{XID: e.XID, Start: e.Start, End: e.End, Time: e.Time}, true, nil
+			return pgcatalog.Moment{XID: e.XID, Start: e.Start, End: e.End, Time: e.Time}, true, nil
 		}
 	}
 	return m, false, nil

@@ -34,10 +34,6 @@ The history is kept, and a later "everpage attach" resumes it. To delete it, use
 			})
 		},
 	}
-	c.Flags().Bool("keep-data", true, "the history is always kept")
-	if err := c.Flags().MarkHidden("keep-data"); err != nil {
-		panic(err)
-	}
 	c.Flags().BoolVar(&force, "force", false, "detach even if the nodes are synchronous standbys of the primary; its commits will then hang")
 	abandonMountsFlag(c, &abandon)
 	c.Flags().Lookup("abandon-mounts").Usage = "detach even if mounts that keep their --disk limit as a primary can then evict no more pages"

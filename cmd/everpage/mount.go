@@ -33,7 +33,6 @@ const pageWaitUsage = "`duration` that a statement waits for a page before it fa
 func newMount(g *globals) *cobra.Command {
 	o := fusefs.Options{Wait: pageWait}
 	var account string
-	var await bool
 	c := &cobra.Command{
 		Use:    "mount --overlay DIR --at MOUNTPOINT",
 		Short:  "Mount the data directory of a clone",
@@ -58,14 +57,6 @@ files open in it. With --restore the directory stays mounted for as long as it i
 				return usageError{err}
 			}
 			o.Log = slog.New(slog.NewTextHandler(os.Stderr, nil))
-			if await {
-				o.Await = 5 * time.Second
-				short, cancel := context.WithTimeout(cmd.Context(), o.Await)
-				defer cancel()
-				if err := overlay.Await(short, o.Overlay); err != nil {
-					return err
-				}
-			}
 			return runMount(cmd.Context(), g, cmd.Flags(), o)
 		},
 	}
@@ -76,8 +67,6 @@ files open in it. With --restore the directory stays mounted for as long as it i
 	f.BoolVar(&o.Restore, "restore", false, "the mount point is a directory of the server's account, from \"everpage restore --mount\"")
 	commandLineOnly(f, "restore")
 	// A supervisor of an earlier release that is still running after an upgrade passes these.
-	f.BoolVar(&await, "await", false, "deprecated: wait a few seconds for an overlay that is being created")
-	f.IntVar(&o.Connection, "connection", 0, "deprecated: inherited `descriptor` of /dev/fuse with which the caller mounted the directory")
 	values.SpanVar(f, &o.Wait, "wait", pageWaitUsage+"; the overlay can override the default")
 	return c
 }

@@ -16,12 +16,12 @@ type Catalogs interface {
 	Blocks(ctx context.Context, fork pg.RelFork, at pg.LSN) (pg.BlockNumber, error)
 }
 
-// Past reads a lineage at any LSN. It is pgcatalog.History in the types of this package.
+// Past reads a lineage at any LSN. It is pgcatalog.History with the Cluster of this package.
 type Past interface {
 	Catalogs
 	Versions(ctx context.Context, page pg.PageKey, at pg.LSN, fn func(end pg.LSN, record string) bool) error
-	Ended(ctx context.Context, xid pg.TransactionID) (m Moment, ok bool, err error)
-	EndedAt(ctx context.Context, end pg.LSN) (m Moment, ok bool, err error)
+	Ended(ctx context.Context, xid pg.TransactionID) (m pgcatalog.Moment, ok bool, err error)
+	EndedAt(ctx context.Context, end pg.LSN) (m pgcatalog.Moment, ok bool, err error)
 }
 
 // CatalogSource adapts src to package pgcatalog.
@@ -54,25 +54,12 @@ func convert[From, To any](list []From, fn func(From) To) (out []To) {
 }
 
 // CatalogHistory adapts past to package pgcatalog.
-func CatalogHistory(past Past) pgcatalog.History { return catalogHistory{catalogSource{past}, past} }
+func CatalogHistory(past Past) pgcatalog.History { return catalogHistory{past} }
 
-type catalogHistory struct {
-	catalogSource
-	past Past
-}
+type catalogHistory struct{ Past }
 
-func (h catalogHistory) Versions(ctx context.Context, page pg.PageKey, at pg.LSN, fn func(pg.LSN, string) bool) error {
-	return h.past.Versions(ctx, page, at, fn)
-}
-
-func (h catalogHistory) Ended(ctx context.Context, xid pg.TransactionID) (pgcatalog.Moment, bool, error) {
-	m, ok, err := h.past.Ended(ctx, xid)
-	return pgcatalog.Moment(m), ok, err
-}
-
-func (h catalogHistory) EndedAt(ctx context.Context, end pg.LSN) (pgcatalog.Moment, bool, error) {
-	m, ok, err := h.past.EndedAt(ctx, end)
-	return pgcatalog.Moment(m), ok, err
+func (h catalogHistory) Cluster(ctx context.Context, at pg.LSN) (*pgcatalog.Cluster, error) {
+	return catalogSource{h.Past}.Cluster(ctx, at)
 }
 
 // listedPages is a pgcatalog.Pages that looks sizes up in a list.

@@ -10,6 +10,7 @@ import (
 
 	"everpage/deploy/test/pgtest"
 	"everpage/pageapi/datadir"
+	"everpage/pageapi/pgcatalog"
 	"everpage/wal/pg"
 )
 
@@ -66,7 +67,7 @@ func testSorts(t *testing.T, major pg.Major) {
 		t.Fatal(err)
 	}
 	checkShared(src)
-	rows, err := datadir.Databases(t.Context(), src, src.end)
+	rows, err := pgcatalog.Databases(t.Context(), datadir.CatalogSource(src), src.end)
 	if err != nil || len(rows) != len(databases)+2 { // and postgres and template1
 		t.Errorf("databases: %+v, %v", rows, err)
 	}
@@ -76,7 +77,7 @@ func testSorts(t *testing.T, major pg.Major) {
 		}
 	}
 	for _, d := range databases {
-		if sorts, err := datadir.Sorts(t.Context(), src, src.end, oids[d.name]); err != nil || sorts != d.sorts {
+		if sorts, err := pgcatalog.Sorts(t.Context(), datadir.CatalogSource(src), src.end, oids[d.name]); err != nil || sorts != d.sorts {
 			t.Errorf("a library sorts an index of database %s: %t, %v; want %t", d.name, sorts, err, d.sorts)
 		}
 	}
@@ -91,7 +92,7 @@ func sharedCatalogs(t *testing.T, s *pgtest.Server) func(*cold) {
 	roles := s.MustSQL(t, "postgres", `select rolname, format('%s %s %s %s %s %s', oid, rolsuper::text, rolcanlogin::text, rolreplication::text,
 		rolpassword, extract(epoch from coalesce(nullif(rolvaliduntil, 'infinity'), '0001-01-01 00:00+00'))::int8) from pg_authid`)
 	return func(src *cold) {
-		list, err := datadir.Roles(t.Context(), src, src.end)
+		list, err := pgcatalog.Roles(t.Context(), datadir.CatalogSource(src), src.end)
 		if err != nil || len(list) != len(roles) {
 			t.Fatalf("read %d of %d roles: %v", len(list), len(roles), err)
 		}
@@ -150,8 +151,8 @@ func testNames(t *testing.T, major pg.Major) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			name := datadir.RelName{Database: db, Schema: v[0], Relation: v[1]}
-			of := datadir.RelName{Database: db, Schema: v[4], Relation: v[5]}
+			name := pgcatalog.RelName{Database: db, Schema: v[0], Relation: v[1]}
+			of := pgcatalog.RelName{Database: db, Schema: v[4], Relation: v[5]}
 			if v[6] == "t" {
 				name.Database, of.Database = "", ""
 			}
@@ -169,7 +170,7 @@ func testNames(t *testing.T, major pg.Major) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	names, err := datadir.OpenNames(ctx, src, src.end)
+	names, err := pgcatalog.OpenNames(ctx, datadir.CatalogSource(src), src.end)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -189,7 +190,7 @@ func testNames(t *testing.T, major pg.Major) {
 		if of.String() != w.relation || of.Kind != kinds[w.kind] || of.Of != w.of {
 			t.Errorf("%s is %s, %s, of %q; the server says %+v", file, of, of.Kind, of.Of, w)
 		}
-		name, err := datadir.ParseRelName(w.relation)
+		name, err := pgcatalog.ParseRelName(w.relation)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -207,19 +208,19 @@ func testNames(t *testing.T, major pg.Major) {
 		err            error
 		says           string
 	}{
-		{"orders", "", datadir.ErrAmbiguous, `"My Shop".public.orders, postgres.public.orders`},
+		{"orders", "", pgcatalog.ErrAmbiguous, `"My Shop".public.orders, postgres.public.orders`},
 		{"orders", "postgres", nil, "postgres.public.orders"},
 		{"public.parted", "", nil, `"My Shop".public.parted`},
 		{"now_is", "", nil, `"My Shop".public.now_is`},
-		{"was", "", datadir.ErrNoRelation, "rel find was"},
-		{"dropped", "My Shop", datadir.ErrNoRelation, "does not exist"},
-		{"s1.same", "", datadir.ErrNoRelation, ""},
+		{"was", "", pgcatalog.ErrNoRelation, "rel find was"},
+		{"dropped", "My Shop", pgcatalog.ErrNoRelation, "does not exist"},
+		{"s1.same", "", pgcatalog.ErrNoRelation, ""},
 		{"s2.same", "", nil, `"My Shop".s2.same`},
-		{"same", "", datadir.ErrAmbiguous, `"My Shop".s`},
-		{"gone.public.orders", "", datadir.ErrNoRelation, "database gone does not exist"},
+		{"same", "", pgcatalog.ErrAmbiguous, `"My Shop".s`},
+		{"gone.public.orders", "", pgcatalog.ErrNoRelation, "database gone does not exist"},
 		{"pg_database", "", nil, "pg_catalog.pg_database"},
 	} {
-		name, err := datadir.ParseRelName(c.name)
+		name, err := pgcatalog.ParseRelName(c.name)
 		if err != nil {
 			t.Fatal(err)
 		}

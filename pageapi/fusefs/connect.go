@@ -37,14 +37,11 @@ func newServer(t *tree, point string, o Options) (*fuse.Server, error) {
 		options.ExtraCapabilities |= fuse.CAP_WRITEBACK_CACHE
 		options.MaxWrite, options.MaxBackground = bufferedRequestBytes, bufferedBackground
 	}
-	connection := o.Connection
 	if root && (o.Restore || t.tablespace != pg.DefaultTablespace) {
-		var err error
-		if connection, err = connectOwned(point, o.Owner); err != nil {
+		connection, err := connectOwned(point, o.Owner)
+		if err != nil {
 			return nil, err
 		}
-	}
-	if connection != 0 {
 		point, options.DirectMount = fmt.Sprint("/dev/fd/", connection), false
 	}
 	return fuse.NewServer(t, point, options)

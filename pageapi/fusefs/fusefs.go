@@ -60,13 +60,10 @@ func Mount(ctx context.Context, pages datadir.BlockReader, o Options) (*FS, erro
 	}
 	trees := new(treeSet)
 	d, err := overlay.Open(o.Overlay, pages, overlay.Options{
-		UID: o.Owner, GID: o.Group, Wait: o.Wait, Log: o.Log, Remote: o.Remote, DropHints: o.DropHints, Begun: o.Await > 0, Cache: trees,
+		UID: o.Owner, GID: o.Group, Wait: o.Wait, Log: o.Log, Remote: o.Remote, DropHints: o.DropHints, Cache: trees,
 	})
 	if err != nil {
 		return nil, err
-	}
-	if err := awaitFinished(ctx, d, o.Await); err != nil {
-		return nil, errors.Join(err, d.Close())
 	}
 	var walDisk WALDisk
 	var keeper Keeper
@@ -130,7 +127,7 @@ func (f *FS) adoptTablespace(oid pg.Oid, location string, pid uint32) error {
 // serve mounts one tree.
 func (f *FS) serve(t *tree, point string) error {
 	point, err := filepath.Abs(point)
-	if err == nil && f.o.Connection == 0 { // else a look at it would wait for this process
+	if err == nil {
 		point, err = filepath.EvalSymlinks(point) // as the kernel will name it
 	}
 	if err != nil {

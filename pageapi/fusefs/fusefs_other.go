@@ -42,9 +42,6 @@ func IsMountPoint(string) (bool, error) { return false, errRequiresLinux }
 // AdmitsRoot returns false.
 func AdmitsRoot() bool { return false }
 
-// WorksIn returns false.
-func WorksIn(int, string) bool { return false }
-
 // Users returns nil.
 func Users(string, ...string) []int { return nil }
 

@@ -29,10 +29,6 @@ type Options struct {
 	DropHints bool // as in overlay.Options
 	// OpenDisposable is required for a disposable overlay. It is called once that is open, before anything is mounted.
 	OpenDisposable func(*overlay.Dir) (WALDisk, Keeper, error)
-
-	// The remaining fields exist for compatibility with earlier releases.
-	Await      time.Duration // how long to wait for overlay.Finish; 0: the overlay is finished
-	Connection int           // descriptor returned by Connect; 0 if nothing is mounted yet
 }
 
 // Limiter sees the opens and writes of an overlay that evicts, and can delay them by not returning. Paths are those of

@@ -137,8 +137,6 @@ type Options struct {
 	Remote   Remote        // required if the overlay has a limit
 	// DropHints lets eviction discard the hint bits that the server has set, instead of storing them as differences.
 	DropHints bool
-	// Begun defers reading the list of relations to AwaitFinished. It exists for compatibility with earlier releases.
-	Begun bool
 	// Cache is where the kernel buffers the writes to a disposable overlay; nil: it does not.
 	Cache KernelCache
 }
@@ -300,10 +298,8 @@ func (d *Dir) loadRelations() error {
 
 func (d *Dir) load() (err error) {
 	d.rels.major = d.origin.Major
-	if !d.o.Begun {
-		if err := d.loadRelations(); err != nil {
-			return err
-		}
+	if err := d.loadRelations(); err != nil {
+		return err
 	}
 	base, err := readBase(d.disk, d.origin)
 	if err != nil {

@@ -251,8 +251,8 @@ func TestDetach(t *testing.T) {
 
 	attach(t, n, s)
 	at := caughtUp(t, n, s)
-	if out := n.Must(t, "detach", "--keep-data"); !strings.Contains(out, "dropped slot "+slotName) {
-		t.Errorf("detach --keep-data printed %q", out)
+	if out := n.Must(t, "detach"); !strings.Contains(out, "dropped slot "+slotName) {
+		t.Errorf("detach printed %q", out)
 	}
 	if got := slots(); got != "[]" {
 		t.Errorf("after detach there are slots %s", got)
@@ -287,7 +287,7 @@ func TestDetach(t *testing.T) {
 	if err := s.Stop(t.Context(), pgtest.Fast); err != nil {
 		t.Fatal(err)
 	}
-	out := n.Must(t, "detach", "--keep-data")
+	out := n.Must(t, "detach")
 	_, sql, found := strings.Cut(out, "\n  ")
 	if !found || !strings.Contains(sql, "pg_drop_replication_slot") {
 		t.Fatalf("detach from a stopped primary printed %q", out)

@@ -127,7 +127,7 @@ func TestASlotThatIsLeftBehindIsToldAndDroppedLater_Slow(t *testing.T) {
 	if err := s.Stop(t.Context(), pgtest.Fast); err != nil {
 		t.Fatal(err)
 	}
-	if out := n.Must(t, "detach", "--keep-data"); !strings.Contains(out, "pg_drop_replication_slot") {
+	if out := n.Must(t, "detach"); !strings.Contains(out, "pg_drop_replication_slot") {
 		t.Errorf("detach doesn't print the SQL that drops the slot:\n%s", out)
 	}
 	n.Kill9()
@@ -140,7 +140,7 @@ func TestASlotThatIsLeftBehindIsToldAndDroppedLater_Slow(t *testing.T) {
 	if err := s.StartAgain(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	if out := n.Must(t, "detach", "--keep-data"); !strings.Contains(out, "dropped slot "+slotName) {
+	if out := n.Must(t, "detach"); !strings.Contains(out, "dropped slot "+slotName) {
 		t.Errorf("the second detach doesn't drop the slot:\n%s", out)
 	}
 	if rows := s.MustSQL(t, "postgres", "select slot_name from pg_replication_slots"); len(rows) != 0 {

@@ -9,6 +9,7 @@ import (
 	"everpage/chunk/verify"
 	"everpage/pageapi"
 	"everpage/pageapi/datadir"
+	"everpage/pageapi/pgcatalog"
 	"everpage/redo"
 	"everpage/wal/pg"
 )
@@ -143,7 +144,7 @@ func (s *served) Leftover(ctx context.Context, file pg.RelFileLocator) (bool, er
 	if err != nil {
 		return false, err
 	}
-	names, err := datadir.OpenNames(ctx, catalogs, at.LSN)
+	names, err := pgcatalog.OpenNames(ctx, datadir.CatalogSource(catalogs), at.LSN)
 	if err != nil {
 		return false, err
 	}

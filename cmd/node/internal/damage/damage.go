@@ -19,6 +19,7 @@ import (
 	"everpage/cmd/node/internal/peer"
 	"everpage/pageapi"
 	"everpage/pageapi/datadir"
+	"everpage/pageapi/pgcatalog"
 	"everpage/redo"
 	"everpage/wal/pg"
 )
@@ -39,7 +40,7 @@ type Options struct {
 type Relation struct {
 	pg.RelFork
 	Path   string // below PGDATA
-	Name   string // as datadir.Named describes it, "" if the catalog doesn't tell
+	Name   string // as pgcatalog.Named describes it, "" if the catalog doesn't tell
 	Pages  int    // that can't be read, of the shards that this node keeps
 	Since  pg.LSN // of the oldest damage that still counts
 	Reason string
@@ -223,7 +224,7 @@ func (i *Inspector) name(ctx context.Context, at pageapi.Position, list []Relati
 	if err != nil {
 		return
 	}
-	names, err := datadir.OpenNames(ctx, catalogs, at.LSN)
+	names, err := pgcatalog.OpenNames(ctx, datadir.CatalogSource(catalogs), at.LSN)
 	if err != nil {
 		return
 	}
