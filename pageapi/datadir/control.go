@@ -87,10 +87,15 @@ func (b *builder) control(context.Context) error {
 	}
 	perID := (1 << 32) / size
 	for number := uint64(from) / size; len(data) > 0; number++ {
-		name := fmt.Sprintf("pg_wal/%08X%08X%08X", b.o.Timeline, number/perID, number%perID)
+		name := fmt.Sprintf("%08X%08X%08X", b.o.Timeline, number/perID, number%perID)
 		n := min(uint64(len(data)), size)
-		if err := b.file(name, fileMode, int64(size), padded(data[:n])); err != nil {
+		if err := b.file("pg_wal/"+name, fileMode, int64(size), padded(data[:n])); err != nil {
 			return err
+		}
+		if b.o.InPlace && n == size { // the checkpoint has completed it, so the server will not tell its archiver
+			if err := b.static("pg_wal/archive_status/"+name+".ready", nil); err != nil {
+				return err
+			}
 		}
 		data = data[n:]
 	}

@@ -3,6 +3,7 @@ package datadir
 import (
 	"bytes"
 	"errors"
+	"slices"
 	"testing"
 
 	"everpage/wal"
@@ -53,7 +54,15 @@ func testSwitch(t *testing.T, m pg.Major, segment wal.SegmentSize, page, room, s
 	o := s.options()
 	o.WAL = &wal.Tail{Last: last, End: end, Data: data}
 	o.At = end + 8 // in the middle of a record that is left out
+	o.InPlace = true
 	tree := plan(t, s, o)
+
+	// The server marks only the segments that it completes itself.
+	mark := "pg_wal/archive_status/" + wal.Segment{Timeline: o.Timeline, Number: segment.Number(end)}.Name(segment) + ".ready"
+	marked := slices.ContainsFunc(tree.Entries(), func(e *Entry) bool { return e.Path == mark })
+	if complete := segment.Number(tree.WALEnd) > segment.Number(end); marked != complete {
+		t.Fatalf("PostgreSQL %d: the WAL from %s to %s has a mark for the archiver: %t", m, end, tree.WALEnd, marked)
+	}
 
 	history := wal.History{Timeline: o.Timeline, Parents: []wal.HistoryEntry{{Timeline: 1, Switch: end}}}
 	src := memory{from: from}
