@@ -5,7 +5,7 @@ import (
 	"slices"
 	"time"
 
-	"everpage/cmd/sortorder"
+	"everpage/cmd/compute/sortorder"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal/pg"
 )

@@ -1,6 +1,6 @@
 package doctor
 
-import "everpage/cmd/sortorder"
+import "everpage/cmd/compute/sortorder"
 
 // sortsByLibrary reports whether the source has a collation whose order depends on the machine.
 func sortsByLibrary(r *Report) bool { return len(r.SortOrder) > 0 }

@@ -14,11 +14,11 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
-	"everpage/cmd/attachwait"
 	"everpage/cmd/everpage/internal/prepare"
 	"everpage/cmd/internal/sources"
 	"everpage/cmd/internal/values"
 	"everpage/pageapi"
+	"everpage/pageapi/attachwait"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal/pg"
 	"everpage/wal/retry"

@@ -15,9 +15,9 @@ import (
 	"google.golang.org/grpc/status"
 
 	"everpage/cluster/command"
-	"everpage/cmd/clone"
+	"everpage/cmd/compute/clone"
+	"everpage/cmd/compute/endpoint/masking"
 	"everpage/cmd/doctor"
-	"everpage/cmd/endpoint/masking"
 	"everpage/cmd/everpage/internal/branchinit"
 	"everpage/cmd/everpage/internal/branchlist"
 	"everpage/cmd/internal/values"

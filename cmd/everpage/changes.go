@@ -13,7 +13,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"everpage/cmd/clone"
+	"everpage/cmd/compute/clone"
 	"everpage/cmd/rows/change/rowchange"
 	"everpage/cmd/rows/change/rowout"
 	"everpage/cmd/rows/incident/changelist"

@@ -16,7 +16,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
-	"everpage/cmd/clone"
+	"everpage/cmd/compute/clone"
 	"everpage/cmd/internal/hint"
 	"everpage/cmd/internal/values"
 	"everpage/cmd/target"

@@ -11,7 +11,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"everpage/cmd/clone"
+	"everpage/cmd/compute/clone"
 	"everpage/cmd/internal/values"
 	"everpage/pageapi"
 	"everpage/wal/pg"

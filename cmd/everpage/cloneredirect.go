@@ -9,7 +9,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"everpage/cmd/clone"
+	"everpage/cmd/compute/clone"
 	"everpage/pageapi"
 	"everpage/wal/retry"
 )

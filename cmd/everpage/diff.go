@@ -7,7 +7,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"everpage/cmd/clone"
+	"everpage/cmd/compute/clone"
 	"everpage/cmd/internal/hint"
 	"everpage/cmd/rows/change/rowchange"
 	"everpage/cmd/rows/change/rowout"

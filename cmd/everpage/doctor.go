@@ -10,7 +10,7 @@ import (
 	"github.com/spf13/cobra"
 	"golang.org/x/sync/errgroup"
 
-	"everpage/cmd/clone"
+	"everpage/cmd/compute/clone"
 	"everpage/cmd/doctor"
 	"everpage/cmd/doctor/examine"
 	"everpage/cmd/everpage/internal/sourcelist"

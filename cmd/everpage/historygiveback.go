@@ -7,7 +7,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"everpage/cmd/takeover"
+	"everpage/cmd/compute/takeover"
 	"everpage/pageapi"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 )

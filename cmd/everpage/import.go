@@ -13,11 +13,11 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
+	"everpage/cmd/compute/replay"
 	"everpage/cmd/everpage/internal/backupimport"
 	"everpage/cmd/internal/hint"
 	"everpage/cmd/internal/restorecmd"
 	"everpage/cmd/internal/values"
-	"everpage/cmd/replay"
 	"everpage/pageapi"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal/pg"

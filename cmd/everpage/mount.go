@@ -16,9 +16,9 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
-	"everpage/cmd/clone"
+	"everpage/cmd/compute/clone"
+	"everpage/cmd/compute/mountserver"
 	"everpage/cmd/internal/values"
-	"everpage/cmd/mountserver"
 	"everpage/pageapi"
 	"everpage/pageapi/fusefs"
 	"everpage/pageapi/overlay"

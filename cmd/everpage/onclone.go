@@ -11,7 +11,7 @@ import (
 
 	"github.com/spf13/pflag"
 
-	"everpage/cmd/clone"
+	"everpage/cmd/compute/clone"
 	"everpage/pageapi"
 )
 

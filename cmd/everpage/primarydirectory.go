@@ -10,8 +10,8 @@ import (
 	"github.com/spf13/cobra"
 	"go.yaml.in/yaml/v4"
 
+	"everpage/cmd/compute/primary/machine"
 	"everpage/cmd/node"
-	"everpage/cmd/primary/machine"
 	"everpage/wal/disk"
 )
 

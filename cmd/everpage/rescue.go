@@ -16,7 +16,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/spf13/cobra"
 
-	"everpage/cmd/clone"
+	"everpage/cmd/compute/clone"
 	"everpage/cmd/everpage/internal/login"
 	"everpage/cmd/internal/hint"
 	"everpage/cmd/rows/change/rowchange"

@@ -12,7 +12,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"everpage/cmd/clone"
+	"everpage/cmd/compute/clone"
 	"everpage/cmd/everpage/internal/replace"
 	"everpage/cmd/internal/values"
 	"everpage/cmd/target"

@@ -12,7 +12,7 @@ import (
 	"strconv"
 	"syscall"
 
-	"everpage/cmd/clone"
+	"everpage/cmd/compute/clone"
 	"everpage/pageapi"
 )
 

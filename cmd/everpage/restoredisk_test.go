@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"everpage/cmd/clone"
+	"everpage/cmd/compute/clone"
 )
 
 func TestRemountPrintsNoTotalWithALimit(t *testing.T) {

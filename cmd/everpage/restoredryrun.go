@@ -9,7 +9,7 @@ import (
 	"path/filepath"
 	"time"
 
-	"everpage/cmd/clone"
+	"everpage/cmd/compute/clone"
 	"everpage/cmd/internal/values"
 	"everpage/cmd/target"
 	"everpage/pageapi"

@@ -10,9 +10,9 @@ import (
 	"strings"
 	"time"
 
-	"everpage/cmd/clone"
+	"everpage/cmd/compute/clone"
+	"everpage/cmd/compute/takeover"
 	"everpage/cmd/internal/hint"
-	"everpage/cmd/takeover"
 	"everpage/cmd/target"
 	"everpage/pageapi"
 	"everpage/pageapi/datadir"

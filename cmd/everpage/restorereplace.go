@@ -10,7 +10,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
-	"everpage/cmd/clone"
+	"everpage/cmd/compute/clone"
 	"everpage/cmd/everpage/internal/replace"
 	"everpage/cmd/internal/hint"
 	"everpage/pageapi/datadir"

@@ -9,7 +9,7 @@ import (
 	"path/filepath"
 	"strings"
 
-	"everpage/cmd/clone"
+	"everpage/cmd/compute/clone"
 	"everpage/cmd/internal/hint"
 	"everpage/pageapi/datadir"
 	"everpage/pageapi/fusefs"

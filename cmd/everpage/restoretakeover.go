@@ -14,10 +14,10 @@ import (
 	"github.com/spf13/pflag"
 
 	"everpage/cluster/pki"
-	"everpage/cmd/clone"
+	"everpage/cmd/compute/clone"
+	"everpage/cmd/compute/takeover"
 	"everpage/cmd/internal/hint"
 	"everpage/cmd/internal/session"
-	"everpage/cmd/takeover"
 	"everpage/cmd/target"
 	"everpage/pageapi"
 	"everpage/pageapi/datadir"

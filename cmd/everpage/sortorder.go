@@ -6,8 +6,8 @@ import (
 	"io"
 	"strings"
 
-	"everpage/cmd/clone"
-	"everpage/cmd/sortorder"
+	"everpage/cmd/compute/clone"
+	"everpage/cmd/compute/sortorder"
 	"everpage/pageapi"
 	"everpage/pageapi/datadir"
 	pb "everpage/pageapi/pagepb/everpage/v1"

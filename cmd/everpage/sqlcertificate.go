@@ -11,8 +11,8 @@ import (
 	"slices"
 
 	"everpage/cluster/pki"
-	"everpage/cmd/endpoint/servercert"
-	"everpage/cmd/endpoint/sqlproxy"
+	"everpage/cmd/compute/endpoint/servercert"
+	"everpage/cmd/compute/endpoint/sqlproxy"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal/disk"
 )

@@ -4,8 +4,8 @@ import (
 	"fmt"
 	"time"
 
+	"everpage/cmd/compute/primary"
 	"everpage/cmd/internal/values"
-	"everpage/cmd/primary"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal/pg"
 )

@@ -14,7 +14,7 @@ import (
 	"everpage/chunk"
 	"everpage/cluster"
 	"everpage/cluster/fsm"
-	"everpage/cmd/inquiry"
+	"everpage/cmd/compute/inquiry"
 	"everpage/cmd/node/internal/accidents"
 	"everpage/cmd/node/internal/clocks"
 	"everpage/cmd/node/internal/damage"

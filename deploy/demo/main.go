@@ -17,7 +17,7 @@ import (
 	"syscall"
 	"time"
 
-	"everpage/cmd/clone"
+	"everpage/cmd/compute/clone"
 	"everpage/deploy/test/nodetest"
 	"everpage/deploy/test/pgtest"
 	"everpage/deploy/test/primarytest"

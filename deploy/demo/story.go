@@ -7,7 +7,7 @@ import (
 	"strings"
 	"time"
 
-	"everpage/cmd/clone"
+	"everpage/cmd/compute/clone"
 	"everpage/wal/disk"
 	"everpage/wal/pg"
 )

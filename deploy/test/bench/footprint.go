@@ -6,7 +6,7 @@ import (
 	"syscall"
 	"time"
 
-	"everpage/cmd/clone"
+	"everpage/cmd/compute/clone"
 	"everpage/deploy/test/primarytest"
 	"everpage/wal/disk"
 )

@@ -13,7 +13,7 @@ import (
 	"sync"
 	"time"
 
-	"everpage/cmd/clone"
+	"everpage/cmd/compute/clone"
 	"everpage/deploy/test/internal/ledger"
 	"everpage/deploy/test/nodetest"
 	"everpage/deploy/test/pgtest"

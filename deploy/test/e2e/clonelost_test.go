@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"everpage/cmd/clone"
+	"everpage/cmd/compute/clone"
 	"everpage/deploy/test/pgtest"
 	"everpage/pageapi"
 )

@@ -13,7 +13,7 @@ import (
 	"testing"
 	"time"
 
-	"everpage/cmd/clone"
+	"everpage/cmd/compute/clone"
 	"everpage/pageapi"
 	"everpage/pageapi/fusefs"
 	"everpage/pageapi/overlay"

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"everpage/cmd/clone"
+	"everpage/cmd/compute/clone"
 	"everpage/deploy/test/pgtest"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 )

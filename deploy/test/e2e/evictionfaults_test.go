@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"everpage/cmd/clone"
+	"everpage/cmd/compute/clone"
 	"everpage/deploy/test/nodetest"
 	"everpage/deploy/test/pgtest"
 )

@@ -14,7 +14,7 @@ import (
 	"syscall"
 	"time"
 
-	"everpage/cmd/clone"
+	"everpage/cmd/compute/clone"
 	"everpage/deploy/test/primarytest"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal/pg"

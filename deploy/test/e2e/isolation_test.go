@@ -19,7 +19,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"everpage/cmd/clone"
+	"everpage/cmd/compute/clone"
 	"everpage/deploy/test/nodetest"
 	"everpage/deploy/test/pgtest"
 )

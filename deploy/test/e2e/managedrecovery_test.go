@@ -10,7 +10,7 @@ import (
 	"strings"
 	"testing"
 
-	"everpage/cmd/clone"
+	"everpage/cmd/compute/clone"
 	"everpage/deploy/test/primarytest"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal/live"

@@ -12,7 +12,7 @@ import (
 	"testing"
 	"time"
 
-	"everpage/cmd/primary/machine"
+	"everpage/cmd/compute/primary/machine"
 	"everpage/deploy/test/internal/ledger"
 	"everpage/deploy/test/pgtest"
 	"everpage/deploy/test/primarytest"

@@ -8,7 +8,7 @@ import (
 	"path/filepath"
 	"testing"
 
-	"everpage/cmd/clone"
+	"everpage/cmd/compute/clone"
 	"everpage/deploy/test/nodetest"
 	"everpage/deploy/test/pgtest"
 )

@@ -14,7 +14,7 @@ import (
 	"golang.org/x/sync/errgroup"
 	"golang.org/x/sys/unix"
 
-	"everpage/cmd/clone"
+	"everpage/cmd/compute/clone"
 	"everpage/wal/disk"
 	"everpage/wal/retry"
 )

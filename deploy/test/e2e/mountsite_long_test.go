@@ -12,7 +12,7 @@ import (
 	"syscall"
 	"testing"
 
-	"everpage/cmd/clone"
+	"everpage/cmd/compute/clone"
 	"everpage/deploy/test/clonetest"
 	"everpage/deploy/test/internal/ledger"
 	"everpage/deploy/test/nodetest"

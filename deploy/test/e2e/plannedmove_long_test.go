@@ -13,7 +13,7 @@ import (
 	"testing"
 	"time"
 
-	"everpage/cmd/clone"
+	"everpage/cmd/compute/clone"
 	"everpage/deploy/test/pgtest"
 	"everpage/wal/pg"
 	"everpage/wal/retry"

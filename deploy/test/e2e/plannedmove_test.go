@@ -9,7 +9,7 @@ import (
 	"strings"
 	"testing"
 
-	"everpage/cmd/takeover"
+	"everpage/cmd/compute/takeover"
 	"everpage/deploy/test/pgtest"
 	"everpage/pageapi"
 )

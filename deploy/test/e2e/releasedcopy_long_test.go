@@ -11,7 +11,7 @@ import (
 	"slices"
 	"testing"
 
-	"everpage/cmd/storecopy"
+	"everpage/backup/storecopy"
 	"everpage/deploy/test/nodetest"
 	"everpage/deploy/test/pgtest"
 	"everpage/wal/pg"

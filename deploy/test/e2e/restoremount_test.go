@@ -9,7 +9,7 @@ import (
 	"syscall"
 	"testing"
 
-	"everpage/cmd/clone"
+	"everpage/cmd/compute/clone"
 	"everpage/deploy/test/nodetest"
 	"everpage/deploy/test/pgtest"
 	"everpage/pageapi/fusefs"

@@ -12,7 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"everpage/cmd/clone"
+	"everpage/cmd/compute/clone"
 	"everpage/deploy/test/nodetest"
 	"everpage/deploy/test/pgtest"
 	"everpage/pageapi/overlay"

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"everpage/cmd/clone"
+	"everpage/cmd/compute/clone"
 )
 
 // The node's redo changes one byte of a row, so that only the primary has the right page.

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"everpage/cmd/clone"
+	"everpage/cmd/compute/clone"
 	"everpage/deploy/test/pgtest"
 	"everpage/pageapi/overlay"
 	pb "everpage/pageapi/pagepb/everpage/v1"

@@ -13,7 +13,7 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
-	"everpage/cmd/clone"
+	"everpage/cmd/compute/clone"
 	"everpage/deploy/test/pgtest"
 )
 

@@ -31,19 +31,19 @@ var (
 	// constantEviction evicts all that it can, and gives servers hardly any buffers. The mount logs "swept BASE PAGES" after
 	// each eviction, and "rebuilt BASE PAGES" when evicted pages are read.
 	constantEviction = []nodetest.Edit{
-		{File: "cmd/mountserver/budget.go", Pattern: `(evictDownTo +=) \d+`, Replacement: "$1 0"},
-		{File: "cmd/mountserver/budget.go", Pattern: `(evictAbove +=) \d+`, Replacement: "$1 0"},
-		{File: "cmd/mountserver/decide.go", Pattern: `s.mayMoveOn\(\) && s.lastWritePays\(\):`, Replacement: "!s.moveFailed:"},
-		{File: "cmd/mountserver/evictor.go", Pattern: `e.dir.EvictCold,`, Replacement: "e.dir.Evict,"},
-		{File: "cmd/mountserver/decide.go", Pattern: `(evictAgainAfter +=) .*`, Replacement: "$1 0"},
-		{File: "cmd/mountserver/evictor.go", Pattern: `(idlePassEvery +=) .*`, Replacement: "$1 passEvery"},
-		{File: "cmd/mountserver/evictor.go", Pattern: `p.freed \+= freed`, Replacement: `${0}; println("swept", e.dir.Base().LSN, freed/pg.BlockSize)`},
+		{File: "cmd/compute/mountserver/budget.go", Pattern: `(evictDownTo +=) \d+`, Replacement: "$1 0"},
+		{File: "cmd/compute/mountserver/budget.go", Pattern: `(evictAbove +=) \d+`, Replacement: "$1 0"},
+		{File: "cmd/compute/mountserver/decide.go", Pattern: `s.mayMoveOn\(\) && s.lastWritePays\(\):`, Replacement: "!s.moveFailed:"},
+		{File: "cmd/compute/mountserver/evictor.go", Pattern: `e.dir.EvictCold,`, Replacement: "e.dir.Evict,"},
+		{File: "cmd/compute/mountserver/decide.go", Pattern: `(evictAgainAfter +=) .*`, Replacement: "$1 0"},
+		{File: "cmd/compute/mountserver/evictor.go", Pattern: `(idlePassEvery +=) .*`, Replacement: "$1 passEvery"},
+		{File: "cmd/compute/mountserver/evictor.go", Pattern: `p.freed \+= freed`, Replacement: `${0}; println("swept", e.dir.Base().LSN, freed/pg.BlockSize)`},
 		{File: "pageapi/overlay/remote.go", Pattern: `return d.applyDifferences\(`, Replacement: `println("rebuilt", d.Base().LSN, r.n); ${0}`},
-		{File: "cmd/clone/config.go", Pattern: `("shared_buffers"), "128MB"`, Replacement: `$1, "1MB"`},
+		{File: "cmd/compute/clone/config.go", Pattern: `("shared_buffers"), "128MB"`, Replacement: `$1, "1MB"`},
 	}
 
 	// fewBuffers makes the server of a branch write and read pages all the time.
-	fewBuffers = []nodetest.Edit{{File: "cmd/clone/config.go", Pattern: `("shared_buffers"), "128MB"`, Replacement: `$1, "1MB"`}}
+	fewBuffers = []nodetest.Edit{{File: "cmd/compute/clone/config.go", Pattern: `("shared_buffers"), "128MB"`, Replacement: `$1, "1MB"`}}
 
 	// faultyRedo changes one byte of an inserted row that ends with "redo is right".
 	faultyRedo = []nodetest.Edit{{File: "redo/heap.go", Pattern: `copy\(t\[heap.HeaderSize:\], body\)`, Replacement: `${0}

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"strings"
 
-	"everpage/cmd/clone"
+	"everpage/cmd/compute/clone"
 	"everpage/deploy/test/pgtest"
 	"everpage/wal"
 	"everpage/wal/pg"

@@ -40,8 +40,9 @@ func TestLayersAreOrdered(t *testing.T) {
 
 // partsOfCmd are the directories of cmd, lowest first.
 var partsOfCmd = []string{
-	"cmd/internal", "cmd/sortorder", "cmd/inquiry", "cmd/walsender", "cmd/node", "cmd/clone", "cmd/mountserver", "cmd/replay", "cmd/rows", "cmd/target",
-	"cmd/takeover", "cmd/endpoint", "cmd/prove", "cmd/storecopy", "cmd/attachwait", "cmd/primary", "cmd/doctor", "cmd/console", "cmd/everpage",
+	"cmd/internal", "cmd/compute/sortorder", "cmd/compute/inquiry", "cmd/compute/walsender", "cmd/node",
+	"cmd/compute/clone", "cmd/compute/mountserver", "cmd/compute/replay", "cmd/rows", "cmd/target",
+	"cmd/compute/takeover", "cmd/compute/endpoint", "cmd/compute/prove", "cmd/compute/primary", "cmd/doctor", "cmd/console", "cmd/everpage",
 }
 
 // partsOfRows are the directories of cmd/rows, lowest first.
@@ -78,7 +79,7 @@ func TestPartsAreOrdered(t *testing.T) {
 // several others build on.
 func shared(pkg, dep string) bool {
 	own := partOf(partsOfCmd, pkg)
-	return own >= 0 && partOf([]string{partsOfCmd[own], "cmd/sortorder", "cmd/rows", "cmd/target"}, dep) >= 0
+	return own >= 0 && partOf([]string{partsOfCmd[own], "cmd/compute/sortorder", "cmd/rows", "cmd/target"}, dep) >= 0
 }
 
 // may says which packages of the project a package may import, by path prefix. A package under none of the keys may import nothing.
@@ -128,45 +129,47 @@ var may = map[string][]string{
 	"backup/store":             {"wal/disk", "wal/retry"},
 	"backup/archive":           {"backup/store", "wal", "wal/pg", "wal/retry"},
 	"backup":                   {"backup/archive", "backup/store", "chunk", "cluster/placement", "wal", "wal/disk", "wal/pg", "wal/retry"},
+	"backup/storecopy":         {"backup", "backup/archive", "backup/store", "wal/pg"},
+	"pageapi/attachwait":       {"pageapi", "pageapi/pagepb", "wal/retry"},
 	"cmd":                      {""},
-	"cmd/clone":                {"cluster/link", "pageapi", "pageapi/datadir", "pageapi/fusefs", "pageapi/overlay", "pageapi/pgcatalog", "wal/disk", "wal/pg", "wal/retry"},
+	"cmd/compute/clone":        {"cluster/link", "pageapi", "pageapi/datadir", "pageapi/fusefs", "pageapi/overlay", "pageapi/pgcatalog", "wal/disk", "wal/pg", "wal/retry"},
 	"cmd/rows/incident/bisect": {"redo", "wal", "wal/pg"},
 	"cmd/console":              {"cluster/link", "cmd/internal/hint", "wal/pg"},
 	"cmd/doctor":               {"pageapi/pagepb", "wal/pg", "wal/stream"},
 	"cmd/internal":             {"pageapi/datadir", "wal/pg"},
-	"cmd/prove":                {"wal/pg"},
+	"cmd/compute/prove":        {"wal/pg"},
 
-	"chunk/internal/notable":    {"redo", "wal", "wal/pg"},
-	"cmd/internal/keptfiles":    {"cluster/command", "wal", "wal/pg"},
-	"cmd/internal/branchquorum": {"cluster/command", "wal/pg"},
-	"cmd/endpoint/branchserver": {"cluster/command", "cmd/clone", "pageapi", "pageapi/pagepb", "wal/pg", "wal/retry"},
-	"cmd/endpoint/servercert":   {"cluster/pki"},
-	"cmd/internal/freespace":    {"pageapi", "pageapi/datadir", "wal/disk", "wal/pg"},
-	"cmd/takeover":              {"pageapi", "pageapi/datadir", "pageapi/pagepb", "wal", "wal/disk", "wal/pg"},
-	"cmd/rows/incident/episode": {"wal/pg"},
-	"cmd/target":                {"cmd/internal/values", "pageapi", "pageapi/datadir", "pageapi/pagepb", "wal/pg", "wal/retry"},
-	"cmd/rows":                  rows,
-	"cmd/rows/read/pageread":    append([]string{"wal/disk"}, rows...),
-	"cmd/endpoint":              {"pageapi/datadir", "wal/pg"},
-	"cmd/rows/undo":             append([]string{"wal", "wal/retry", "wal/stream"}, rows...),
-	"cmd/internal/hba":          {"pageapi/datadir", "wal/disk", "wal/pg"},
+	"chunk/internal/notable":            {"redo", "wal", "wal/pg"},
+	"cmd/internal/keptfiles":            {"cluster/command", "wal", "wal/pg"},
+	"cluster/branchquorum":              {"cluster/command", "wal/pg"},
+	"cmd/compute/endpoint/branchserver": {"cluster/branchquorum", "cluster/command", "cmd/compute/clone", "pageapi", "pageapi/pagepb", "wal/pg", "wal/retry"},
+	"cmd/compute/endpoint/servercert":   {"cluster/pki"},
+	"cmd/internal/freespace":            {"pageapi", "pageapi/datadir", "wal/disk", "wal/pg"},
+	"cmd/compute/takeover":              {"pageapi", "pageapi/datadir", "pageapi/pagepb", "wal", "wal/disk", "wal/pg"},
+	"cmd/rows/incident/episode":         {"wal/pg"},
+	"cmd/target":                        {"cmd/internal/values", "pageapi", "pageapi/datadir", "pageapi/pagepb", "wal/pg", "wal/retry"},
+	"cmd/rows":                          rows,
+	"cmd/rows/read/pageread":            append([]string{"wal/disk"}, rows...),
+	"cmd/compute/endpoint":              {"pageapi/datadir", "wal/pg"},
+	"cmd/rows/undo":                     append([]string{"wal", "wal/retry", "wal/stream"}, rows...),
+	"cmd/internal/hba":                  {"pageapi/datadir", "wal/disk", "wal/pg"},
 
-	"cmd/endpoint/backend":          {"cluster/command", "cmd/clone", "pageapi", "pageapi/datadir", "pageapi/pagepb", "wal", "wal/pg"},
-	"cmd/endpoint/masking":          {"redo", "wal", "wal/pg"},
-	"cmd/endpoint/rights":           {"pageapi/datadir", "pageapi/pgcatalog", "wal/pg"},
+	"cmd/compute/endpoint/backend":  {"cluster/command", "cmd/compute/clone", "pageapi", "pageapi/datadir", "pageapi/pagepb", "wal", "wal/pg"},
+	"cmd/compute/endpoint/masking":  {"redo", "wal", "wal/pg"},
+	"cmd/compute/endpoint/rights":   {"pageapi/datadir", "pageapi/pgcatalog", "wal/pg"},
 	"cmd/everpage/internal/bench":   engine("chunk/offline", "pageapi"),
-	"cmd/doctor/examine":            {"cluster/pki", "cmd/clone", "cmd/node", "pageapi", "pageapi/pagepb", "wal/pg"},
+	"cmd/doctor/examine":            {"cluster/pki", "cmd/compute/clone", "cmd/node", "pageapi", "pageapi/pagepb", "wal/pg"},
 	"cmd/target/relation":           {"pageapi", "pageapi/datadir", "pageapi/pgcatalog", "wal/pg"},
 	"cmd/everpage/internal/routine": {"pageapi", "pageapi/pagepb", "wal/pg"},
-	"cmd/sortorder":                 {"pageapi/datadir", "pageapi/pgcatalog", "wal/pg"},
+	"cmd/compute/sortorder":         {"pageapi/datadir", "pageapi/pgcatalog", "wal/pg"},
 	"cmd/internal/shutdownfiles":    {"wal/pg", "wal/stream"},
-	"cmd/walsender":                 {"pageapi/walproto", "wal", "wal/pg", "wal/retry"},
-	"cmd/inquiry":                   {"wal/pg", "wal/retry", "wal/stream"},
+	"cmd/compute/walsender":         {"cluster/branchquorum", "pageapi/walproto", "wal", "wal/pg", "wal/retry"},
+	"cmd/compute/inquiry":           {"wal/pg", "wal/retry", "wal/stream"},
 	"cmd/internal/restorecmd":       {"wal"},
-	"cmd/mountserver":               {"cluster/command", "cmd/inquiry", "cmd/walsender", "pageapi/walproto", "wal", "wal/live", "wal/stream", "cluster/pki", "cmd/clone", "pageapi", "pageapi/datadir", "pageapi/fusefs", "pageapi/overlay", "wal/disk", "wal/pg", "wal/retry"},
-	"cmd/replay":                    {"cluster/link", "cmd/clone", "pageapi/datadir", "pageapi/pgcatalog", "redo", "wal", "wal/disk", "wal/heap", "wal/pg", "wal/retry", "wal/stream"},
+	"cmd/compute/mountserver":       {"cluster/command", "cmd/compute/inquiry", "cmd/compute/walsender", "pageapi/walproto", "wal", "wal/live", "wal/stream", "cluster/pki", "cmd/compute/clone", "pageapi", "pageapi/datadir", "pageapi/fusefs", "pageapi/overlay", "wal/disk", "wal/pg", "wal/retry"},
+	"cmd/compute/replay":            {"cluster/link", "cmd/compute/clone", "pageapi/datadir", "pageapi/pgcatalog", "redo", "wal", "wal/disk", "wal/heap", "wal/pg", "wal/retry", "wal/stream"},
 	"cmd/internal/sources":          {"cluster/fsm", "pageapi", "pageapi/pagepb"},
-	"cmd/endpoint/sqlproxy":         {"pageapi/datadir", "wal/pg"},
+	"cmd/compute/endpoint/sqlproxy": {"pageapi/datadir", "wal/pg"},
 	"cmd/internal/values":           {"wal/pg"},
 	"deploy":                        {""},
 
@@ -176,20 +179,20 @@ var may = map[string][]string{
 	"cmd/node/internal/target":      engine("pageapi"),
 	"cmd/node/internal/accidents":   engine(),
 	"cmd/node/internal/clocks":      engine(),
-	"cmd/node/internal/fanout":      {"cluster/placement"},
-	"cmd/node/internal/hostplan":    engine(),
+	"cluster/fanout":                {"cluster/placement"},
+	"cluster/hostplan":              {"cluster/command", "cluster/fsm", "cluster/placement"},
 	"cmd/node/internal/hostdir":     engine(),
-	"cmd/node/internal/latest":      engine("cmd/inquiry", "pageapi/pagepb", "wal/heap"),
+	"cmd/node/internal/latest":      engine("cmd/compute/inquiry", "pageapi/pagepb", "wal/heap"),
 	"cmd/node/internal/named":       engine("cmd/node/internal/ackmark", "cmd/node/internal/peer"),
 	"cmd/node/internal/reconcile":   engine("pageapi/pagepb"),
-	"cmd/node/internal/syncrep":     engine(),
+	"cluster/syncrep":               {"cluster/command", "wal/stream"},
 	"cmd/node/internal/succession":  engine("pageapi/datadir"),
 	"cmd/node/internal/slotkeeper":  engine(),
 	"cmd/node/internal/survey":      {"cluster", "cmd/node/internal/peer", "pageapi/pagepb", "wal/pg"},
 	"cmd/node/internal/keys":        engine(),
 	"cmd/node/internal/host":        engine("cmd/node/internal/peer"),
-	"cmd/node/internal/primaryconf": engine("cmd/inquiry"),
-	"cmd/node/internal/follow":      engine("cmd/inquiry", "pageapi/walproto", "cmd/node/internal/ackmark", "cmd/node/internal/peer", "pageapi/datadir"),
+	"cmd/node/internal/primaryconf": engine("cmd/compute/inquiry"),
+	"cmd/node/internal/follow":      engine("cmd/compute/inquiry", "pageapi/walproto", "cmd/node/internal/ackmark", "cmd/node/internal/peer", "pageapi/datadir"),
 	"cmd/node/internal/inventory":   engine(),
 	"cmd/node/internal/retention":   engine("cmd/node/internal/peer"),
 	"cmd/node/internal/replicate":   engine("cmd/node/internal/inventory", "cmd/node/internal/peer", "cmd/node/internal/survey", "pageapi"),
@@ -215,20 +218,21 @@ var rows = []string{"cmd/internal/values", "pageapi", "pageapi/datadir", "pageap
 // engine is what every room of a node may build on, with the rooms below it.
 func engine(rooms ...string) []string {
 	return append(rooms, "backup", "backup/archive", "backup/store", "chunk", "chunk/importer", "chunk/ingest", "cluster", "cluster/catalog", "cluster/command", "cluster/fsm",
+		"cluster/branchquorum", "cluster/fanout", "cluster/hostplan", "cluster/syncrep",
 		"cluster/link", "cluster/pki", "cluster/placement", "redo", "wal", "wal/disk", "wal/pg", "wal/retry", "wal/stream")
 }
 
 // outside says which foreign modules only some packages may import.
 var outside = map[string][]string{
-	"google.golang.org/grpc":              {"pageapi", "cmd/everpage", "cmd/doctor/examine", "cmd/internal/sources", "cmd/takeover", "cmd/node/internal/peer", "cmd/node/internal/rpc", "cmd/node/internal/branchrpc", "deploy"},
+	"google.golang.org/grpc":              {"pageapi", "cmd/everpage", "cmd/doctor/examine", "cmd/internal/sources", "cmd/compute/takeover", "cmd/node/internal/peer", "cmd/node/internal/rpc", "cmd/node/internal/branchrpc", "deploy"},
 	"github.com/cockroachdb/pebble":       {"chunk", "wal", "cmd/node/internal/follow", "deploy"}, // but for chunk: the file system interface
 	"github.com/hanwen/go-fuse":           {"pageapi/fusefs", "deploy"},
-	"github.com/jackc":                    {"wal/stream", "cmd/clone", "cmd/endpoint", "cmd/everpage", "cmd/internal", "cmd/prove", "cmd/replay", "cmd/rows", "cmd/sortorder", "deploy"},
+	"github.com/jackc":                    {"wal/stream", "cmd/compute/clone", "cmd/compute/endpoint", "cmd/everpage", "cmd/internal", "cmd/compute/prove", "cmd/compute/replay", "cmd/rows", "cmd/compute/sortorder", "deploy"},
 	"github.com/spf13":                    {"cmd/everpage", "cmd/internal/values", "deploy"},
 	"github.com/coreos/go-systemd":        {"cmd/everpage"},
 	"github.com/hashicorp":                {"cluster", "deploy/test/sim"},
 	"github.com/aws":                      {"backup", "deploy/test"},
-	"github.com/prometheus/client_golang": {"cmd/node", "cmd/primary"},
+	"github.com/prometheus/client_golang": {"cmd/node", "cmd/compute/primary"},
 	"github.com/prometheus/client_model":  {"cmd/node"},
 }
 

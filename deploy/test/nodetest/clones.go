@@ -13,7 +13,7 @@ import (
 	"syscall"
 	"time"
 
-	"everpage/cmd/clone"
+	"everpage/cmd/compute/clone"
 )
 
 // Clones is a directory of clones of a node's history, and their supervisor.

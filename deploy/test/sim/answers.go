@@ -10,8 +10,8 @@ import (
 	"sync"
 	"time"
 
-	"everpage/cmd/attachwait"
 	"everpage/pageapi"
+	"everpage/pageapi/attachwait"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 )
 

@@ -14,8 +14,8 @@ import (
 	"time"
 
 	"everpage/cluster/link"
-	"everpage/cmd/primary"
-	"everpage/cmd/takeover"
+	"everpage/cmd/compute/primary"
+	"everpage/cmd/compute/takeover"
 	"everpage/deploy/test/sim/simnet"
 	"everpage/pageapi"
 	"everpage/wal/pg"

@@ -9,8 +9,8 @@ import (
 	"sync"
 	"time"
 
-	"everpage/cmd/inquiry"
-	"everpage/cmd/walsender"
+	"everpage/cmd/compute/inquiry"
+	"everpage/cmd/compute/walsender"
 	"everpage/pageapi"
 	"everpage/pageapi/walproto"
 	"everpage/wal/pg"

@@ -7,7 +7,7 @@ import (
 	"sync"
 	"time"
 
-	"everpage/cmd/primary"
+	"everpage/cmd/compute/primary"
 	"everpage/pageapi"
 	"everpage/wal/pg"
 	"everpage/wal/retry"

@@ -10,7 +10,7 @@ import (
 	"sync"
 	"time"
 
-	"everpage/cmd/primary"
+	"everpage/cmd/compute/primary"
 	"everpage/deploy/test/sim/simpg"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 )

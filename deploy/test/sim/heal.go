@@ -9,7 +9,7 @@ import (
 	"strings"
 	"time"
 
-	"everpage/cmd/clone"
+	"everpage/cmd/compute/clone"
 	"everpage/cmd/doctor"
 	"everpage/cmd/doctor/examine"
 	"everpage/deploy/test/sim/simpg"

@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"everpage/backup/store"
-	"everpage/cmd/storecopy"
+	"everpage/backup/storecopy"
 	"everpage/deploy/test/sim/simpg"
 	"everpage/pageapi"
 	pb "everpage/pageapi/pagepb/everpage/v1"

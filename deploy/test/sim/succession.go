@@ -8,7 +8,7 @@ import (
 	"slices"
 	"strings"
 
-	"everpage/cmd/takeover"
+	"everpage/cmd/compute/takeover"
 	"everpage/deploy/test/sim/simpg"
 	"everpage/pageapi"
 )

@@ -11,7 +11,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"everpage/cmd/takeover"
+	"everpage/cmd/compute/takeover"
 	"everpage/deploy/test/sim/simpg"
 	"everpage/pageapi"
 	"everpage/pageapi/datadir"

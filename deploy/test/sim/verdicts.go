@@ -12,8 +12,8 @@ import (
 
 	"everpage/backup"
 	"everpage/backup/store"
+	"everpage/backup/storecopy"
 	"everpage/cmd/doctor"
-	"everpage/cmd/storecopy"
 	"everpage/deploy/test/sim/simpg"
 	"everpage/pageapi"
 	pb "everpage/pageapi/pagepb/everpage/v1"

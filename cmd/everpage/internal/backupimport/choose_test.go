@@ -4,8 +4,8 @@ import (
 	"testing"
 	"time"
 
+	"everpage/cmd/compute/replay"
 	"everpage/cmd/everpage/internal/pgbackrest"
-	"everpage/cmd/replay"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal/pg"
 )

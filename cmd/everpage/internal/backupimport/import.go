@@ -15,11 +15,11 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"everpage/cmd/compute/replay"
 	"everpage/cmd/everpage/internal/backups"
 	"everpage/cmd/everpage/internal/pgbackrest"
 	"everpage/cmd/internal/hint"
 	"everpage/cmd/internal/values"
-	"everpage/cmd/replay"
 	"everpage/pageapi"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal/pg"

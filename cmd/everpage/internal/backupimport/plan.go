@@ -6,8 +6,8 @@ import (
 	"fmt"
 	"strings"
 
+	"everpage/cmd/compute/replay"
 	"everpage/cmd/internal/values"
-	"everpage/cmd/replay"
 	"everpage/wal/pg"
 )
 

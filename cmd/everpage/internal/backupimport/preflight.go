@@ -10,9 +10,9 @@ import (
 	"syscall"
 	"time"
 
+	"everpage/cmd/compute/replay"
 	"everpage/cmd/internal/sources"
 	"everpage/cmd/internal/values"
-	"everpage/cmd/replay"
 	"everpage/pageapi"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal/pg"

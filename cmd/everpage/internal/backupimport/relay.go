@@ -13,7 +13,7 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
-	"everpage/cmd/endpoint/sqlproxy"
+	"everpage/cmd/compute/endpoint/sqlproxy"
 	"everpage/wal/retry"
 )
 

@@ -7,8 +7,8 @@ import (
 	"slices"
 	"time"
 
+	"everpage/cmd/compute/replay"
 	"everpage/cmd/everpage/internal/pgbackrest"
-	"everpage/cmd/replay"
 	"everpage/wal/disk"
 	"everpage/wal/pg"
 )

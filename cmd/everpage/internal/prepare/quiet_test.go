@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"everpage/cmd/sortorder"
+	"everpage/cmd/compute/sortorder"
 	"everpage/deploy/test/pgtest"
 	"everpage/wal/stream"
 )

@@ -4,8 +4,8 @@ import (
 	"context"
 
 	"everpage/cluster"
+	"everpage/cluster/branchquorum"
 	"everpage/cluster/fsm"
-	"everpage/cmd/internal/branchquorum"
 	"everpage/wal"
 	"everpage/wal/pg"
 )

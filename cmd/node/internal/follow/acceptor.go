@@ -14,7 +14,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"everpage/cluster"
-	"everpage/cmd/internal/branchquorum"
+	"everpage/cluster/branchquorum"
 	"everpage/cmd/internal/threads"
 	"everpage/cmd/node/internal/ackmark"
 	"everpage/cmd/node/internal/duty"

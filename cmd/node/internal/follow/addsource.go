@@ -9,8 +9,8 @@ import (
 	"everpage/cluster"
 	"everpage/cluster/command"
 	"everpage/cluster/fsm"
-	"everpage/cmd/node/internal/hostplan"
-	"everpage/cmd/node/internal/syncrep"
+	"everpage/cluster/hostplan"
+	"everpage/cluster/syncrep"
 	"everpage/wal/pg"
 	"everpage/wal/stream"
 )

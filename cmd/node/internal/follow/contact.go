@@ -11,8 +11,8 @@ import (
 	"time"
 
 	"everpage/cluster"
+	"everpage/cluster/syncrep"
 	"everpage/cmd/node/internal/succession"
-	"everpage/cmd/node/internal/syncrep"
 	"everpage/wal/disk"
 	"everpage/wal/pg"
 	"everpage/wal/stream"

@@ -9,7 +9,7 @@ import (
 	"slices"
 	"time"
 
-	"everpage/cmd/node/internal/fanout"
+	"everpage/cluster/fanout"
 	"everpage/cmd/node/internal/survey"
 	"everpage/wal/pg"
 )

@@ -7,7 +7,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"everpage/cmd/node/internal/fanout"
+	"everpage/cluster/fanout"
 	"everpage/cmd/node/internal/survey"
 	"everpage/wal/pg"
 )

@@ -44,7 +44,7 @@ import (
 	"everpage/chunk"
 	"everpage/chunk/ingest"
 	"everpage/cluster"
-	"everpage/cmd/inquiry"
+	"everpage/cmd/compute/inquiry"
 	"everpage/cmd/node/internal/duty"
 	"everpage/cmd/node/internal/host"
 	"everpage/cmd/node/internal/peer"

@@ -9,9 +9,9 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"everpage/cluster/fanout"
 	"everpage/cluster/fsm"
 	"everpage/cmd/node/internal/duty"
-	"everpage/cmd/node/internal/fanout"
 	"everpage/cmd/node/internal/host"
 	"everpage/cmd/node/internal/peer"
 	"everpage/cmd/node/internal/survey"

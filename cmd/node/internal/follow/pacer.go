@@ -7,7 +7,7 @@ import (
 
 	"golang.org/x/time/rate"
 
-	"everpage/cmd/node/internal/syncrep"
+	"everpage/cluster/syncrep"
 )
 
 // This file decides when a node takes WAL in batches: under a lasting load, while neither a read nor a commit waits for it.

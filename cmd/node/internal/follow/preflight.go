@@ -8,7 +8,7 @@ import (
 	"strings"
 	"time"
 
-	"everpage/cmd/inquiry"
+	"everpage/cmd/compute/inquiry"
 	"everpage/wal/disk"
 	"everpage/wal/pg"
 	"everpage/wal/stream"

@@ -8,8 +8,8 @@ import (
 
 	"everpage/cluster"
 	"everpage/cluster/fsm"
+	"everpage/cluster/syncrep"
 	"everpage/cmd/node/internal/succession"
-	"everpage/cmd/node/internal/syncrep"
 	"everpage/wal/retry"
 	"everpage/wal/stream"
 )

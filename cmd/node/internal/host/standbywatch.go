@@ -10,8 +10,8 @@ import (
 	"everpage/cluster"
 	"everpage/cluster/command"
 	"everpage/cluster/fsm"
+	"everpage/cluster/syncrep"
 	"everpage/cmd/node/internal/duty"
-	"everpage/cmd/node/internal/syncrep"
 	"everpage/wal/stream"
 )
 

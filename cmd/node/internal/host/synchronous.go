@@ -12,7 +12,7 @@ import (
 	"everpage/cluster"
 	"everpage/cluster/command"
 	"everpage/cluster/fsm"
-	"everpage/cmd/node/internal/syncrep"
+	"everpage/cluster/syncrep"
 	"everpage/wal/pg"
 	"everpage/wal/stream"
 )

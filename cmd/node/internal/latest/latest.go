@@ -16,7 +16,7 @@ import (
 
 	"everpage/chunk"
 	"everpage/cluster/fsm"
-	"everpage/cmd/inquiry"
+	"everpage/cmd/compute/inquiry"
 	"everpage/wal"
 	"everpage/wal/heap"
 	"everpage/wal/pg"

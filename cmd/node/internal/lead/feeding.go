@@ -6,8 +6,8 @@ package lead
 // the next. Neither leadership nor a short absence counts, so that an election or a restart moves no data.
 
 import (
+	"everpage/cluster/fanout"
 	"everpage/cluster/placement"
-	"everpage/cmd/node/internal/fanout"
 )
 
 // feeding returns placement.Usage.Feeding. hasSlot reports whether a node has a slot while certain nodes are alive.

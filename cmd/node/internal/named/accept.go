@@ -7,8 +7,8 @@ import (
 	"slices"
 	"time"
 
+	"everpage/cluster/branchquorum"
 	"everpage/cluster/command"
-	"everpage/cmd/internal/branchquorum"
 	"everpage/wal"
 	"everpage/wal/pg"
 )

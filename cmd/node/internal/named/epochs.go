@@ -10,9 +10,9 @@ import (
 	"time"
 
 	"everpage/cluster"
+	"everpage/cluster/branchquorum"
 	"everpage/cluster/command"
 	"everpage/cluster/fsm"
-	"everpage/cmd/internal/branchquorum"
 	"everpage/cmd/node/internal/duty"
 	"everpage/cmd/node/internal/peer"
 	"everpage/wal/pg"

@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"everpage/chunk"
-	"everpage/cmd/internal/branchquorum"
+	"everpage/cluster/branchquorum"
 	"everpage/cmd/node/internal/ackmark"
 	"everpage/wal"
 	"everpage/wal/disk"

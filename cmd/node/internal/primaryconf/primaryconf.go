@@ -24,7 +24,7 @@ import (
 	"everpage/cluster"
 	"everpage/cluster/command"
 	"everpage/cluster/fsm"
-	"everpage/cmd/inquiry"
+	"everpage/cmd/compute/inquiry"
 	"everpage/cmd/node/internal/clocks"
 	"everpage/cmd/node/internal/duty"
 	"everpage/redo"

@@ -6,8 +6,8 @@ import (
 	"time"
 
 	"everpage/chunk"
-	"everpage/cmd/inquiry"
-	"everpage/cmd/sortorder"
+	"everpage/cmd/compute/inquiry"
+	"everpage/cmd/compute/sortorder"
 	"everpage/wal/pg"
 	"everpage/wal/retry"
 )

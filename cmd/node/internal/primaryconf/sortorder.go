@@ -4,8 +4,8 @@ import (
 	"context"
 	"time"
 
-	"everpage/cmd/inquiry"
-	"everpage/cmd/sortorder"
+	"everpage/cmd/compute/inquiry"
+	"everpage/cmd/compute/sortorder"
 	"everpage/wal/pg"
 	"everpage/wal/stream"
 )

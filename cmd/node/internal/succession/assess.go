@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"everpage/cluster/command"
-	"everpage/cmd/node/internal/syncrep"
+	"everpage/cluster/syncrep"
 	"everpage/wal/pg"
 )
 

@@ -6,8 +6,8 @@ import (
 	"math"
 	"slices"
 
+	"everpage/cmd/compute/sortorder"
 	"everpage/cmd/rows/read/stored"
-	"everpage/cmd/sortorder"
 	"everpage/wal/pg"
 )
 

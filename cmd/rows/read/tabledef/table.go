@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"slices"
 
-	"everpage/cmd/sortorder"
+	"everpage/cmd/compute/sortorder"
 	"everpage/wal/heap"
 	"everpage/wal/pg"
 )

@@ -5,8 +5,8 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"everpage/cmd/compute/sortorder"
 	"everpage/cmd/internal/session"
-	"everpage/cmd/sortorder"
 )
 
 // This file reports the indexes that cannot return because they were invalid, as after a failed CREATE INDEX CONCURRENTLY.

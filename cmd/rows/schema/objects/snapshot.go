@@ -9,8 +9,8 @@ import (
 	"slices"
 	"strings"
 
+	"everpage/cmd/compute/sortorder"
 	"everpage/cmd/rows/read/tabledef"
-	"everpage/cmd/sortorder"
 	"everpage/pageapi/pgcatalog"
 	"everpage/wal/pg"
 )

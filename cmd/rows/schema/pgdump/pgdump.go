@@ -21,7 +21,7 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
-	"everpage/cmd/sortorder"
+	"everpage/cmd/compute/sortorder"
 )
 
 // Dumper runs pg_dump on a database of the source.

@@ -30,7 +30,7 @@ var recipe embed.FS
 
 var queryFiles = []string{
 	"wal/stream/fileaccess.go", "wal/stream/files.go", "wal/stream/grants.go", "wal/stream/hba.go", "wal/stream/hbareject.go", "wal/stream/plan.go",
-	"wal/stream/recovery.go", "wal/stream/report.go", "cmd/sortorder/server.go",
+	"wal/stream/recovery.go", "wal/stream/report.go", "cmd/compute/sortorder/server.go",
 }
 
 // keepOthers is the age at which the recordings of other recipes are removed.
