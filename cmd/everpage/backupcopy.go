@@ -17,9 +17,9 @@ import (
 	"everpage/backup"
 	"everpage/backup/store"
 	"everpage/backup/storecopy"
-	"everpage/cmd/everpage/internal/backups"
 	"everpage/cmd/internal/values"
 	"everpage/pageapi"
+	"everpage/pageapi/copyrecord"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 )
 
@@ -93,7 +93,7 @@ func (b *backupCopy) run(cmd *cobra.Command, destination string) error {
 	if err != nil {
 		return err
 	}
-	record := backups.Record{From: opt.From, Location: backups.Location(destination), Began: time.Now(), MaxAge: b.maxAge}
+	record := copyrecord.Record{From: opt.From, Location: copyrecord.Location(destination), Began: time.Now(), MaxAge: b.maxAge}
 	p := newProgress(os.Stderr, b.g.quiet)
 	opt.Progress = func(done, total int64) { p.show("copying", done, total, "") }
 	result, failure := storecopy.Run(ctx, opt)
@@ -113,7 +113,7 @@ func (b *backupCopy) run(cmd *cobra.Command, destination string) error {
 		record.Bytes = result.Bytes
 		record.Problems = result.Problems
 		err := b.g.withClient(ctx, record.Send)
-		if errors.Is(err, backups.ErrOtherStore) {
+		if errors.Is(err, copyrecord.ErrOtherStore) {
 			return fmt.Errorf("%w; the copy may lack recent commits, so correct --store, or use --from-store if that is intended", err)
 		}
 		if err != nil {
@@ -125,7 +125,7 @@ func (b *backupCopy) run(cmd *cobra.Command, destination string) error {
 }
 
 // recordDamage makes "everpage doctor" fail until an update completes.
-func (b *backupCopy) recordDamage(cmd *cobra.Command, record backups.Record) {
+func (b *backupCopy) recordDamage(cmd *cobra.Command, record copyrecord.Record) {
 	if b.fromStore != "" {
 		return
 	}
@@ -200,7 +200,7 @@ Its objects stay, and the next "everpage backup copy" to that URL records it aga
 		Example: "  everpage backup forget-copy file:///mnt/second",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			location := backups.Location(strings.TrimSpace(args[0]))
+			location := copyrecord.Location(strings.TrimSpace(args[0]))
 			if location == "" {
 				return usageError{errors.New(`invalid URL: use one that "everpage backup list" shows`)}
 			}

@@ -130,6 +130,7 @@ var may = map[string][]string{
 	"backup/archive":           {"backup/store", "wal", "wal/pg", "wal/retry"},
 	"backup":                   {"backup/archive", "backup/store", "chunk", "cluster/placement", "wal", "wal/disk", "wal/pg", "wal/retry"},
 	"backup/storecopy":         {"backup", "backup/archive", "backup/store", "wal/pg"},
+	"pageapi/copyrecord":       {"backup/store", "pageapi", "pageapi/pagepb", "wal/pg"},
 	"pageapi/attachwait":       {"pageapi", "pageapi/pagepb", "wal/retry"},
 	"cmd":                      {""},
 	"cmd/compute/clone":        {"cluster/link", "pageapi", "pageapi/datadir", "pageapi/fusefs", "pageapi/overlay", "pageapi/pgcatalog", "wal/disk", "wal/pg", "wal/retry"},

@@ -17,6 +17,7 @@ import (
 	"everpage/backup/storecopy"
 	"everpage/deploy/test/sim/simpg"
 	"everpage/pageapi"
+	"everpage/pageapi/copyrecord"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 )
 
@@ -236,7 +237,7 @@ func (w *world) recoverFromCopy(*arguments) {
 
 // recordCopy tells the cluster of an update that has just begun and ended.
 func (w *world) recordCopy(a *arguments) error {
-	record := storecopy.Record{From: w.requireBucket().objects, Location: copyLocation, Began: time.Now(), MaxAge: a.duration(a.next())}
+	record := copyrecord.Record{From: w.requireBucket().objects, Location: copyLocation, Began: time.Now(), MaxAge: a.duration(a.next())}
 	record.Damaged = a.flag("damaged")
 	if a.flag("other-store") {
 		record.From = store.NewMemory()

@@ -1,6 +1,5 @@
-package backups
-
-// This file tells the cluster of an update, so that it can report a stale or damaged copy.
+// Package copyrecord tells the cluster of an update of a second object store, so that it can report a stale or damaged one.
+package copyrecord
 
 import (
 	"context"
