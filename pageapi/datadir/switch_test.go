@@ -78,7 +78,8 @@ func testSwitch(t *testing.T, m pg.Major, segment wal.SegmentSize, page, room, s
 	if err != nil {
 		t.Fatal(err)
 	}
-	if r.Seek(last); last < from {
+	r.Seek(last)
+	if last < from {
 		r.Seek(end)
 	}
 	var records []wal.Record
@@ -95,7 +96,7 @@ func testSwitch(t *testing.T, m pg.Major, segment wal.SegmentSize, page, room, s
 	}
 	n := len(records)
 	if n == 0 || records[n-1].Start != tree.CheckPoint || records[n-1].Rmgr != wal.RmXLOG || records[n-1].Info != 0 ||
-		last >= from && (n != 2 || records[0].Start != last || records[0].End != end) {
+		(last >= from && (n != 2 || records[0].Start != last || records[0].End != end)) {
 		t.Fatalf("PostgreSQL %d, end %s: records %+v, want the checkpoint at %s", m, end, records, tree.CheckPoint)
 	}
 	got, err := wal.ReadTail(src, wal.ReaderOptions{SegmentSize: segment, Major: m, History: &history}, end+3)
