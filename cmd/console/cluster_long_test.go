@@ -91,7 +91,12 @@ func TestConsoleOfLocalCluster(t *testing.T) {
 
 	// The shard of a table names it, and the name stays text.
 	const table = `"<img src=x>"`
-	port := regexp.MustCompile(`port (\d+)`).FindStringSubmatch(text(b, ".card.primary"))[1]
+	ports, err := os.ReadFile(filepath.Join(cluster.dir, "ports"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	port := regexp.MustCompile(`(?m)^primary (\d+)$`).FindStringSubmatch(string(ports))[1]
+	b.shows(".card.primary", port)
 	primary := fmt.Sprintf("postgresql://postgres@127.0.0.1:%s/postgres", port)
 	if _, err := pgtest.Query(t.Context(), primary, "create table "+table+" as select generate_series(1, 100000) id"); err != nil {
 		t.Fatal(err)
