@@ -307,7 +307,7 @@ launch_node() {
 	fi
 	background "$node" "$everpage" serve --data "$dir/$node" --node "$node" --zone "${node/node/zone}" "${role[@]}" \
 		--listen "$(address "$node")" --raft "$(address "$node-raft")" --gossip "$(address "$node-gossip")" \
-		--http "$(address "$node-http")"
+		--http "$(address "$node-http")" --local-roles postgres=reader:default # for standbys on this machine
 }
 
 console_link() { "$everpage" console --link --console-listen "$(address console)"; }

@@ -66,7 +66,8 @@ func checkLocalRole(ctx context.Context, g *globals, as *syscall.Credential) err
 	probe.Dir, probe.Env, probe.SysProcAttr = "/", []string{}, &syscall.SysProcAttr{Credential: as}
 	_, err = probe.Output()
 	if refused, ok := errors.AsType[*exec.ExitError](err); ok {
-		return fmt.Errorf("the standby's account could not fetch WAL from the nodes: %s", bytes.TrimSpace(refused.Stderr))
+		cause, _, _ := bytes.Cut(refused.Stderr, []byte("\n")) // each node gives the same
+		return fmt.Errorf("the standby's account could not fetch WAL from the nodes: %s", bytes.TrimPrefix(cause, []byte("everpage: ")))
 	}
 	return err
 }
