@@ -4,4 +4,6 @@ set -euo pipefail
 chmod 0666 /dev/fuse
 command -v fusermount3 >/dev/null && exit 0
 export DEBIAN_FRONTEND=noninteractive
-apt-get install -y -qq --no-install-recommends fuse3 >&2 || { apt-get update -qq >&2 && apt-get install -y -qq --no-install-recommends fuse3 >&2; }
+# The tests of another package may be installing something.
+install() { apt-get -o DPkg::Lock::Timeout=300 install -y -qq --no-install-recommends fuse3 >&2; }
+install || { apt-get update -qq >&2 && install; }
