@@ -40,7 +40,8 @@ var verdictNames = map[sortorder.Verdict]string{
 	sortorder.OrderDiffers:   "order_differs",
 }
 
-// checkSortOrder sets r.sortWarning. It refuses a copy that is meant for production and provably has another order.
+// checkSortOrder sets r.sortWarning. It refuses a copy that is meant for production and provably has another order,
+// and one whose affected indexes it cannot all find.
 func (r *restore) checkSortOrder(ctx context.Context, src *pageapi.Snapshot) (err error) {
 	if r.standby { // it starts at a checkpoint, but also gets the indexes that were created since
 		short, cancel := context.WithTimeout(ctx, r.g.timeout)
@@ -53,6 +54,10 @@ func (r *restore) checkSortOrder(ctx context.Context, src *pageapi.Snapshot) (er
 	verdict := findings.Verdict()
 	if verdict == sortorder.NoDifference {
 		return nil
+	}
+	if r.marksUnsorted() && verdict.Differs() && findings.Incomplete() {
+		return fmt.Errorf("%s.\nNot all affected indexes can be marked invalid. Try again, or restore on a machine with the source's C library and ICU",
+			findings.Summary())
 	}
 	effect := "A server with another order misses rows and accepts duplicate keys until its indexes are rebuilt"
 	if r.standby {

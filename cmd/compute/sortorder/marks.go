@@ -3,6 +3,7 @@ package sortorder
 import (
 	"context"
 	"maps"
+	"slices"
 
 	"everpage/pageapi/pgcatalog"
 	"everpage/wal/pg"
@@ -25,6 +26,11 @@ func (list Findings) Unsorted() map[pg.Oid][]pg.Oid {
 		}
 	}
 	return indexes
+}
+
+// Incomplete reports whether Unsorted and Misplaced may have missed something, because a catalog could not be read.
+func (list Findings) Incomplete() bool {
+	return slices.ContainsFunc(list, func(f Finding) bool { return f.unread })
 }
 
 // Misplaced reports whether rows may be in the wrong range partitions.

@@ -129,7 +129,7 @@ func (m Machine) Examine(ctx context.Context, src datadir.Catalogs, at pg.LSN) F
 
 func unread(database string, err error) Finding {
 	reason := pg.Text(fmt.Sprintf("could not read the collations: %v", err))
-	return Finding{Collation: Collation{Database: database}, Verdict: CannotTell, Reason: reason}
+	return Finding{Collation: Collation{Database: database}, Verdict: CannotTell, Reason: reason, unread: true}
 }
 
 // NeedsLibrary reports whether the order of any database's own collation depends on the machine.

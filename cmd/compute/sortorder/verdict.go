@@ -97,6 +97,7 @@ type Finding struct {
 	indexes  []pg.Oid // that may have another order
 
 	oldIndexes bool // see withOldIndexes
+	unread     bool // a catalog could not be read
 }
 
 // Record is what a history knows of the order of its indexes at one position, apart from the versions in its catalogs.

@@ -27,11 +27,26 @@ func TestUndoDropWithAnotherCollationVersion(t *testing.T) {
 	t.Run("restore marks the indexes", func(t *testing.T) {
 		s.commit("create table numbers (i int primary key)")
 		caughtUp(t, s.node, s.primary)
-		restored, err := pgtest.Open(t.Context(), restoreSorted(t, s.node).Dir, pgtest.Config{})
+		result := restoreSorted(t, s.node)
+		restored, err := pgtest.Open(t.Context(), result.Dir, pgtest.Config{})
 		noError(t, err)
 		pgtest.CloseWith(t, restored)
 		const invalid = "select string_agg(indexrelid::regclass::text, ' ' order by indisprimary) from pg_index where not indisvalid"
 		want(t, restored.URI("postgres"), invalid, "words_name_idx words_pkey")
+		for _, step := range result.SortOrder.Steps {
+			for _, statement := range step.Statements {
+				restored.MustSQL(t, step.Database, statement)
+			}
+		}
+		want(t, restored.URI("postgres"), "select count(*) from pg_index where not indisvalid", "0")
+	})
+	t.Run("restore refuses if it cannot find the indexes", func(t *testing.T) {
+		s.primary.MustSQL(t, "postgres", "create database damaged")
+		defer s.primary.MustSQL(t, "postgres", "drop database damaged")
+		s.primary.MustSQL(t, "damaged", `create table words (id text collate "und-x-icu" primary key)`)
+		s.primary.MustSQL(t, "damaged", "update pg_class set relfilenode = 999999 where oid = 'pg_opclass'::regclass")
+		caughtUp(t, s.node, s.primary)
+		refused(t, s.node, 1, []string{"could not read the collations", "Try again"}, "restore", filepath.Join(t.TempDir(), "new"))
 	})
 	t.Run("restore refuses another order", func(t *testing.T) {
 		// This stamp says that the indexes were built where "b" sorts before "a": the order is words 2 and 0, in base64.
