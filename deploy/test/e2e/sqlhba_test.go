@@ -149,4 +149,17 @@ func TestSQLWithoutPrimaryHBA(t *testing.T) {
 	}
 	writeForServer(t, file, "hostssl replication ann all md5\nnonsense")
 	expect(p, "ann", "28000", "sslmode=require")
+
+	// The refusal's other advice.
+	p = startSQLProxy(t, n, h)
+	wantText(t, n.Run(t.Context(), "doctor").Stdout, "attach CONNINFO --dry-run --script")
+	file = filepath.Join(t.TempDir(), "prepare.sql")
+	script := n.Run(t.Context(), "attach", conninfoAs(s.Port(), "follower", "postgres"), "--dry-run", "--script").Stdout
+	writeForServer(t, file, script)
+	_, err := s.Client(t.Context(), "psql", "-X", "-v", "ON_ERROR_STOP=1", "-f", file, "postgres")
+	noError(t, err)
+	eventually(t, "the primary's rules apply", func() (bool, string) {
+		return loginState(t, p.port, "bob", "postgres", "replication=true") == "ok", script + p.log()
+	})
+	expect(p, "ann", "28000")
 }
