@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"io/fs"
+	"maps"
 	"path"
 	"slices"
 	"sync"
@@ -97,7 +98,7 @@ type Tree struct {
 	WALEnd     pg.LSN // end of the included WAL; 0 for a standby
 	Bytes      int64  // the sum of all files' sizes
 	Files      int
-	Unlogged   int // number of unlogged relations, which are empty
+	Unlogged   []pg.RelFileLocator // the unlogged relations, which are empty
 	// Missing are the indexes that were left out.
 	Missing []DamagedRelation
 	// Damaged are the relations that Options.KeepDamage has accepted. Reads may find more.
@@ -401,7 +402,7 @@ func (b *builder) relations(ctx context.Context) error {
 		}
 	}
 	if n := len(unlogged); n > 0 {
-		b.tree.Unlogged = n
+		b.tree.Unlogged = slices.Collect(maps.Keys(unlogged))
 		b.tree.Notes = append(b.tree.Notes, fmt.Sprintf("%d unlogged relations are empty, as after a crash: their contents are not written to WAL", n))
 	}
 	// An index that is left out has an empty file, so that what only asks for its size finds one.

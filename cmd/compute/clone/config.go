@@ -26,7 +26,11 @@ func (c *Clone) options(ctx context.Context, src *pageapi.Snapshot, home Home, r
 		s := settings{clone: c, request: r, src: src, cluster: cluster, source: source, locale: Locales(), values: map[string]string{}}
 		return s.files(ctx, home.sockets(c.Name))
 	}
-	return datadir.Options{Standby: r.Standby, Continue: continues, Configuration: configure, KeepDamage: !r.RefuseDamage}
+	o := datadir.Options{Standby: r.Standby, Continue: continues, Configuration: configure, KeepDamage: !r.RefuseDamage}
+	if r.remains != nil {
+		o.Inheritance = &datadir.Inheritance{UnloggedLSN: r.remains.UnloggedLSN}
+	}
+	return o
 }
 
 // settings builds a clone's configuration, and records how it differs from the source's.

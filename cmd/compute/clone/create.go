@@ -60,6 +60,7 @@ type Request struct {
 	whyCopied string        // why it cannot be mounted, if that is the reason for Copy
 	supplied  bool          // the caller runs a supplier, so such a copy may be partial
 	writes    pg.TimelineID // of KindWriter
+	remains   *Remains      // of KindWriter; may be nil
 }
 
 // limit returns the disk limit that applies.

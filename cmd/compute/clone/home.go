@@ -67,9 +67,9 @@ type Clone struct {
 	Hydrate  bool   `json:"hydrate,omitempty"` // all pages are to be fetched
 	Ran      bool   `json:"ran,omitempty"`     // the writer's server has accepted connections
 	// Unsorted are indexes that no query uses until REINDEX: this machine may sort text differently. Nil: that was not looked at yet.
-	Unsorted []string `json:"unsorted"`
-	Notes    []string `json:"notes,omitempty"` // on what it lacks
-	unlogged int      // relations that start empty; set by Create, and not stored
+	Unsorted []string            `json:"unsorted"`
+	Notes    []string            `json:"notes,omitempty"` // on what it lacks
+	unlogged []pg.RelFileLocator // the unlogged relations at its LSN; set by Create, and not stored
 	// Damaged describes the relations that were known to have damaged pages when it was created.
 	Damaged []string `json:"damaged,omitempty"`
 	// Salvage describes the pages that were zeroed in order to unmount a restore.

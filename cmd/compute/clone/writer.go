@@ -1,6 +1,7 @@
 package clone
 
 import (
+	"bytes"
 	"context"
 	"crypto/rand"
 	"errors"
@@ -29,35 +30,46 @@ const writerPoll = 2 * time.Second
 // Writer is a running writer.
 type Writer struct {
 	*Clone
-	Unlogged int // number of unlogged relations, which have started empty
+	HasEmptyUnlogged bool // it has unlogged relations, which have started empty
 
-	pool *Pool
-	lock *os.File
+	unloggedAtStart []pg.RelFileLocator
+	pool            *Pool
+	lock            *os.File
 }
 
-// StartWriter starts a writer at a position. Its WAL begins with the next segment, on a timeline that is either the one at
-// the position or the next. freeSpace has the contents of the free space maps that it starts with. untrusted is as in
-// Demand.
-func StartWriter(ctx context.Context, p *Pool, pages *pageapi.Client, at pageapi.Position, timeline pg.TimelineID,
-	freeSpace map[pg.RelFork][]byte, untrusted bool,
-) (_ *Writer, err error) {
+// WriterStart says from what a writer starts.
+type WriterStart struct {
+	At        pageapi.Position
+	Timeline  pg.TimelineID         // either the one at the position or the next
+	FreeSpace map[pg.RelFork][]byte // the contents of free space maps
+	Remains   *Remains              // of the writer that was shut down at the position; may be nil
+	Untrusted bool                  // as in Demand
+}
+
+// StartWriter starts a writer. Its WAL begins with the next segment.
+func StartWriter(ctx context.Context, p *Pool, pages *pageapi.Client, from WriterStart) (_ *Writer, err error) {
 	r := p.Like
 	r.Kind = KindWriter
-	r.Name = fmt.Sprintf("branch-%d-%s", at.Branch, strings.ToLower(rand.Text()[:8]))
-	r.At, r.writes, r.Network, r.Supervisor = at, timeline, false, p.Supervisor
-	if untrusted {
+	r.Name = fmt.Sprintf("branch-%d-%s", from.At.Branch, strings.ToLower(rand.Text()[:8]))
+	r.At, r.writes, r.Network, r.Supervisor = from.At, from.Timeline, false, p.Supervisor
+	r.remains = from.Remains
+	if from.Untrusted {
 		r.Isolation = SandboxMandatory
 	}
 	w := &Writer{pool: p}
 	if w.Clone, err = Create(ctx, pages, p.Home, r); err != nil {
 		return nil, err
 	}
-	w.Unlogged = w.unlogged // StartNew reloads the clone
-	if w.lock, err = lockInUse(p.Home, r.Name); err == nil && w.Timeline != timeline {
-		err = fmt.Errorf("the server would be on timeline %d instead of %d", w.Timeline, timeline)
+	w.unloggedAtStart = w.unlogged // StartNew reloads the clone
+	w.HasEmptyUnlogged = len(w.unlogged) > 0 && from.Remains == nil
+	if w.lock, err = lockInUse(p.Home, r.Name); err == nil && w.Timeline != from.Timeline {
+		err = fmt.Errorf("the server would be on timeline %d instead of %d", w.Timeline, from.Timeline)
 	}
 	if err == nil {
-		err = w.addForks(freeSpace)
+		err = w.addForks(from.FreeSpace)
+	}
+	if err == nil && from.Remains != nil {
+		err = w.addUnlogged(from.Remains)
 	}
 	if err == nil {
 		_, err = p.Supervisor.StartNew(ctx, w.Clone)
@@ -71,20 +83,9 @@ func StartWriter(ctx context.Context, p *Pool, pages *pageapi.Client, at pageapi
 
 // addForks writes forks that the cluster does not supply, before the server starts.
 func (w *Writer) addForks(forks map[pg.RelFork][]byte) error {
-	data, err := os.OpenRoot(w.pool.Home.data(w.Name))
-	if err != nil {
-		return err
-	}
-	defer data.Close()
 	for fork, content := range forks {
-		path := w.Major.RelationPath(fork, 0)
-		if err := data.WriteFile(path, content, 0o600); err != nil {
+		if err := w.addFile(w.Major.RelationPath(fork, 0), bytes.NewReader(content)); err != nil {
 			return err
-		}
-		if owner := w.owner(); owner != nil {
-			if err := data.Lchown(path, owner.UID, owner.GID); err != nil {
-				return err
-			}
 		}
 	}
 	return nil

@@ -19,8 +19,8 @@ func (h *Host) freeSpace() freespace.Cache {
 	return freespace.Cache(filepath.Join(string(h.Pool.Home), ".freespace"))
 }
 
-// freeSpaceKey identifies the lineage, so that no maps pass to another branch, or across a reset or restore.
-func (s *server) freeSpaceKey() string {
+// lineageKey identifies the lineage, so that no files pass to another branch, or across a reset or restore.
+func (s *server) lineageKey() string {
 	b := s.granted.Branch
 	return fmt.Sprintf("%s %s %d %d", b.Source, b.Name, b.Number, b.CreatedUs)
 }
@@ -37,13 +37,13 @@ func (s *server) saveFreeSpace(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	return s.host.freeSpace().Save(s.freeSpaceKey(), maps)
+	return s.host.freeSpace().Save(s.lineageKey(), maps)
 }
 
 func (s *server) loadFreeSpace(ctx context.Context, at pageapi.Position) (map[pg.RelFork][]byte, error) {
 	ctx, cancel := context.WithTimeout(ctx, freeSpaceWait)
 	defer cancel()
-	maps, err := s.host.freeSpace().Load(s.freeSpaceKey())
+	maps, err := s.host.freeSpace().Load(s.lineageKey())
 	if err != nil {
 		return nil, err
 	}

@@ -248,7 +248,7 @@ func (h *Host) release(s *server) {
 func (h *Host) Close() {
 	h.mu.Lock()
 	for _, s := range h.servers {
-		s.stop(errSleep)
+		s.stop(errClosing)
 	}
 	h.mu.Unlock()
 	h.running.Wait()
@@ -272,7 +272,7 @@ func (s *Session) AwaitSafe() error {
 
 // ReportUnlogged returns true to its first caller if the branch has slept and has unlogged relations.
 func (s *Session) ReportUnlogged() bool {
-	return s.server.granted.Branch.OpenedLsn != 0 && s.server.writer.Unlogged > 0 && !s.server.unloggedReported.Swap(true)
+	return s.server.granted.Branch.OpenedLsn != 0 && s.server.writer.HasEmptyUnlogged && !s.server.unloggedReported.Swap(true)
 }
 
 // Privileges reports whether the branch's login has CREATEDB, and whether it can SET ROLE to a role that is not a

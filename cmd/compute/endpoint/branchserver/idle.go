@@ -93,7 +93,8 @@ func (s *server) mayBeInTransaction(ctx context.Context) bool {
 const readAlteredSettings = `SELECT ARRAY(SELECT DISTINCT (lower(name), setting)::text FROM pg_file_settings
 	WHERE sourcefile LIKE '%/postgresql.auto.conf' ORDER BY 1)`
 
-// mayHaveUnloggedState returns false if no unlogged table has a page, and ALTER SYSTEM has changed nothing.
+// mayHaveUnloggedState returns false if no unlogged table has a page, no unlogged sequence was used, and ALTER SYSTEM has
+// changed nothing.
 func (s *server) mayHaveUnloggedState(ctx context.Context) bool {
 	settings, err := s.probe(ctx, s.connect, readAlteredSettings)
 	if err != nil || settings[0][0] != s.alteredSettings {
@@ -108,7 +109,8 @@ func (s *server) mayHaveUnloggedState(ctx context.Context) bool {
 		config.Database = database[0]
 		connect := func(ctx context.Context) (*pgconn.PgConn, error) { return pgconn.ConnectConfig(ctx, config) }
 		tables, err := s.probe(ctx, connect, `SELECT FROM pg_class
-			WHERE CASE WHEN relpersistence = 'u' AND relkind = 'r' THEN pg_relation_size(oid) > 0 END LIMIT 1`)
+			WHERE CASE WHEN relpersistence = 'u' AND relkind = 'r' THEN pg_relation_size(oid) > 0
+				WHEN relpersistence = 'u' AND relkind = 'S' THEN pg_sequence_last_value(oid) IS NOT NULL END LIMIT 1`)
 		if err != nil || len(tables) > 0 {
 			return true
 		}

@@ -26,6 +26,7 @@ import (
 // Why a server stops.
 var (
 	errSleep    = errors.New("the branch is going to sleep")
+	errClosing  = fmt.Errorf("%w, because its SQL endpoint is shutting down", errSleep)
 	errEvicted  = fmt.Errorf("%w to make room for another, because its sessions are idle", errSleep)
 	errReplaced = errors.New("the branch was reset, restored, removed or revoked, has expired, or has moved to another server or other nodes")
 	errExited   = errors.New("the branch's server has exited")
@@ -119,21 +120,25 @@ func (s *server) run(forget func()) {
 	<-s.life.Done()
 
 	why := context.Cause(s.life)
-	orderly := errors.Is(why, errSleep) && isClosed(s.ready)
-	if orderly {
-		s.briefly("could not flush the branch's WAL; asynchronous commits may be lost", s.flush)
+	endEpoch := func() {
+		stopStreaming()
+		if why != errReplaced && !errors.Is(why, errNoQuorum) {
+			s.endEpoch(sleep)
+		}
 	}
-	stopStreaming()
-	if why != errReplaced && !errors.Is(why, errNoQuorum) {
-		s.briefly("could not end the branch's epoch; the cluster will", func(ctx context.Context) error {
-			_, err := call(ctx, s.client, func(c pb.BranchServiceClient) (*pb.SleepBranchResponse, error) {
-				return c.SleepBranch(ctx, sleep)
-			})
-			return err
-		})
-	}
-	if orderly { // after the epoch, so that other endpoints need not wait, and the history gets no checkpoint
-		s.briefly("could not save the branch's free space maps; its tables may grow", s.saveFreeSpace)
+	switch {
+	case !errors.Is(why, errSleep) || !isClosed(s.ready):
+		endEpoch()
+	case why == errClosing && s.mayHaveUnloggedState(context.Background()):
+		s.briefly(freeSpaceWarning, s.saveFreeSpace)
+		if err := s.leaveRemains(); err != nil {
+			s.log.Error("could not keep the branch's unlogged rows and settings", "error", err)
+		}
+		endEpoch()
+	default:
+		s.briefly(flushWarning, s.flush)
+		endEpoch()
+		s.briefly(freeSpaceWarning, s.saveFreeSpace) // last, so that other endpoints need not wait, and the history gets no checkpoint
 	}
 	forget()
 	close(s.asleep)
@@ -142,6 +147,7 @@ func (s *server) run(forget func()) {
 		s.briefly("could not delete the branch's server", s.writer.Close)
 	}
 	s.host.freeSpace().Expire(time.Now())
+	s.host.expireRemains()
 	helpers.Wait()
 	if s.serverLog != nil {
 		s.serverLog.Close()
@@ -151,6 +157,20 @@ func (s *server) run(forget func()) {
 	if s.control != nil {
 		s.control.Conn().Close()
 	}
+}
+
+const (
+	flushWarning     = "could not flush the branch's WAL; asynchronous commits may be lost"
+	freeSpaceWarning = "could not save the branch's free space maps; its tables may grow"
+)
+
+func (s *server) endEpoch(sleep *pb.SleepBranchRequest) {
+	s.briefly("could not end the branch's epoch; the cluster will", func(ctx context.Context) error {
+		_, err := call(ctx, s.client, func(c pb.BranchServiceClient) (*pb.SleepBranchResponse, error) {
+			return c.SleepBranch(ctx, sleep)
+		})
+		return err
+	})
 }
 
 func isClosed(c <-chan struct{}) bool {
@@ -178,7 +198,12 @@ func (s *server) start(ctx context.Context) (_ *pgconn.PgConn, err error) {
 	if err != nil {
 		s.log.Warn("could not load the branch's free space maps; its tables may grow", "error", err)
 	}
-	if s.writer, err = clone.StartWriter(ctx, s.host.Pool, s.client, at, s.granted.Timeline, freeSpace, b.Restricted); err != nil {
+	remains, err := clone.ReadRemains(s.remainsDir(), at.LSN)
+	if err != nil {
+		return nil, err
+	}
+	from := clone.WriterStart{At: at, Timeline: s.granted.Timeline, FreeSpace: freeSpace, Remains: remains, Untrusted: b.Restricted}
+	if s.writer, err = clone.StartWriter(ctx, s.host.Pool, s.client, from); err != nil {
 		return nil, fmt.Errorf("could not start the server of branch %q: %w", b.Name, err)
 	}
 	config, err := s.writer.Config()
@@ -203,6 +228,10 @@ func (s *server) start(ctx context.Context) (_ *pgconn.PgConn, err error) {
 		return nil, err
 	}
 	s.alteredSettings = settings[0][0]
+	if err := s.takeRemains(ctx, conn, remains); err != nil {
+		conn.Close(ctx)
+		return nil, err
+	}
 	// Before the minor releases of May 2025, commits do not wait until the checkpointer has read the configuration.
 	const started = "SELECT FROM pg_stat_get_activity(NULL) WHERE backend_type = 'checkpointer' AND wait_event_type IN ('Activity', 'Timeout', 'IO')"
 	for {

@@ -188,7 +188,7 @@ func (k *keptSet) noteLosses(in *inheritance, t *takeover.TakeOver, tree *datadi
 		const text = "after a recovery or a forced failover, some WAL may not have been archived by archive_command; take a new backup with your own tool"
 		in.notices = append(in.notices, notice{noticeArchive, text})
 	}
-	if t.Fence.Clean && t.Order == "" && tree.Unlogged > 0 && in.UnloggedLSN == 0 {
+	if t.Fence.Clean && t.Order == "" && len(tree.Unlogged) > 0 && in.UnloggedLSN == 0 {
 		text := "a take-over has emptied the unlogged tables, because " + cmp.Or(k.Part(keptfiles.Unlogged).Omitted, "the nodes did not get their rows")
 		in.notices = append(in.notices, notice{noticeUnlogged, text})
 	}
