@@ -144,6 +144,7 @@ type Lease struct {
 	Seconds       uint32
 	Holder, Owner string
 	History       bool  `json:",omitempty"` // it keeps all history since its LSN, not only that moment
+	Kept          bool  `json:",omitempty"` // it holds the pages of a clone that has data of its own
 	Mount         Mount `json:",omitzero"`
 }
 

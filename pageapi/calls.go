@@ -261,7 +261,7 @@ func (c *Client) Lease(ctx context.Context, l Lease, d time.Duration) (Lease, er
 	}
 	req := &pb.LeaseLsnRequest{
 		Branch: l.Pos.Branch, Lsn: uint64(l.Pos.LSN), Seconds: uint32((d + time.Second - 1) / time.Second),
-		Lease: l.ID, Holder: l.Holder, Moment: l.Moment,
+		Lease: l.ID, Holder: l.Holder, Moment: l.Moment, Kept: l.Kept,
 	}
 	var errs []error
 	for _, n := range nodes {

@@ -212,9 +212,7 @@ func (c *Client) resolveAt(ctx context.Context, n *node, t Target) (*Resolution,
 	}
 	r := &Resolution{LSN: pg.LSN(resp.Lsn), Note: resp.Note, Branch: resp.Branch, Major: pg.Major(resp.Major)}
 	r.Stale = resp.GetStale()
-	if t.CatchUp > 0 && resp.Stale == nil {
-		r.Stale = "the node runs an older release, which does not wait for the primary"
-	}
+	r.Lagging = resp.Lagging
 	for _, e := range resp.Around {
 		r.Around = append(r.Around, CommitEntry{
 			Start: pg.LSN(e.StartLsn), End: pg.LSN(e.EndLsn), Kind: e.Kind, XID: e.Xid, Time: pg.Timestamp(e.TimeUs), Name: string(e.Name),

@@ -82,6 +82,8 @@ type Lease struct {
 	// Moment requests that only this LSN be retained, so that the horizon can pass it. Other leases retain all later
 	// history too. In a result, it reports which kind was granted.
 	Moment bool
+	// Kept marks the lease of a clone that has data of its own. Commands refuse to remove its pages without force.
+	Kept bool
 }
 
 // SLRUSegment is one existing segment and the number of pages that its file has.
@@ -155,6 +157,8 @@ type Resolution struct {
 	Major  pg.Major `json:"-"` // PostgreSQL version of the lineage; 0 if not reported
 	// Stale says why commits may be missing despite Target.CatchUp.
 	Stale string `json:"-"`
+	// Lagging says that the primary has answered, and is known to have commits that are missing.
+	Lagging bool `json:"-"`
 }
 
 // CommitEntry is a commit, an abort or a restore point.

@@ -197,6 +197,7 @@ func (s *Server) ResolveTarget(ctx context.Context, req *pb.ResolveTargetRequest
 	resp := &pb.ResolveTargetResponse{Lsn: uint64(r.LSN), Note: r.Note, Branch: r.Branch, Major: uint32(r.Major)}
 	if t.CatchUp > 0 {
 		resp.Stale = &r.Stale
+		resp.Lagging = r.Lagging
 	}
 	for _, c := range r.Around {
 		resp.Around = append(resp.Around, &pb.CommitEntry{
@@ -220,7 +221,8 @@ func (s *Server) LeaseLsn(ctx context.Context, req *pb.LeaseLsnRequest) (*pb.Lea
 	case d == 0 && req.Lease == 0:
 		return nil, toGRPC(Errorf(Invalid, "invalid lease duration 0: specify the lease to release, or a duration for a new one"))
 	}
-	l, err := s.leases.Lease(ctx, Lease{ID: req.Lease, Pos: Position{Branch: req.Branch, LSN: pg.LSN(req.Lsn)}, Holder: req.Holder, Moment: req.Moment}, d)
+	at := Position{Branch: req.Branch, LSN: pg.LSN(req.Lsn)}
+	l, err := s.leases.Lease(ctx, Lease{ID: req.Lease, Pos: at, Holder: req.Holder, Moment: req.Moment, Kept: req.Kept}, d)
 	if err != nil {
 		return nil, toGRPC(err)
 	}

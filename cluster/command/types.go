@@ -574,6 +574,8 @@ type Lease struct {
 	Moment    bool   `json:",omitempty"` // retain only this LSN; a renewal can set this, but not clear it
 	Owner     string `json:",omitempty"` // of a new one
 	ExpiresUS int64  `json:",omitempty"` // µs since 1970 by the proposer's clock, for display
+
+	Kept bool `json:",omitempty"` // as in fsm.Lease; it requires fsm.SenderFormat, and a renewal cannot clear it
 }
 
 // EndLeases ends leases that the leader found expired, or that were released.

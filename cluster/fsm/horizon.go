@@ -205,6 +205,7 @@ func (s *State) lease(c *command.Lease) (any, error) {
 	if c.Renew != 0 {
 		if l := s.Lease(c.Renew); l != nil {
 			l.Seconds, l.Renewed, l.Moment, l.ExpiresUS = c.Seconds, s.Index, l.Moment || c.Moment, c.ExpiresUS
+			l.Kept = l.Kept || c.Kept
 			return l.Number, nil
 		}
 		return nil, refuse("lease %d has expired or was released", c.Renew)
@@ -218,7 +219,10 @@ func (s *State) lease(c *command.Lease) (any, error) {
 	if s.Lease(c.Number) != nil {
 		return nil, refuse("lease %d already exists", c.Number)
 	}
-	l := Lease{cmp.Or(c.Number, s.NextLease), c.Branch, c.LSN, c.Seconds, s.Index, c.Holder, c.Moment, c.Owner, c.ExpiresUS, Mount{}}
+	l := Lease{
+		Number: cmp.Or(c.Number, s.NextLease), Branch: c.Branch, LSN: c.LSN, Seconds: c.Seconds, Renewed: s.Index,
+		Holder: c.Holder, Moment: c.Moment, Owner: c.Owner, ExpiresUS: c.ExpiresUS, Kept: c.Kept,
+	}
 	s.NextLease = max(s.NextLease, l.Number+1)
 	s.Leases = append(s.Leases, l)
 	return l.Number, nil

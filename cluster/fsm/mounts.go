@@ -231,7 +231,7 @@ func ageMounts(s *State, c *command.AgeMounts) {
 	}
 }
 
-// RefuseMounted returns an error that names the protected mounts among the affected leases, if there are any.
+// RefuseMounted returns an error that names the protected mounts and kept clones among the affected leases, if there are any.
 func RefuseMounted(leases []Lease, affected func(Lease) bool) error {
 	names := nameMounts(leases, affected)
 	if len(names) == 0 {
@@ -254,8 +254,11 @@ func RefuseDetach(s *State) error {
 
 func nameMounts(leases []Lease, affected func(Lease) bool) (names []string) {
 	for _, l := range leases {
-		if l.Protected() && affected(l) {
+		switch {
+		case l.Protected() && affected(l):
 			names = append(names, fmt.Sprintf("%s (%s, lease %d)", l.Holder, l.Mount.Role, l.Number))
+		case l.Kept && affected(l):
+			names = append(names, fmt.Sprintf("%s (lease %d)", l.Holder, l.Number))
 		}
 	}
 	return names

@@ -257,6 +257,7 @@ type Lease struct {
 	Moment    bool   `json:",omitempty"` // it needs its LSN only, so the horizon passes it
 	Owner     string `json:",omitempty"` // who may release it besides administrators; empty if unknown
 	ExpiresUS int64  `json:",omitempty"` // µs since 1970, for display only; 0 if unknown
+	Kept      bool   `json:",omitempty"` // it holds the pages of a clone that has data of its own
 
 	Mount Mount `json:",omitzero"` // with it, 0 Seconds mean that the lease never expires
 }

@@ -180,7 +180,9 @@ clients can also connect to localhost, with the password that their role had at 
 				return err
 			}
 			defer client.Close()
-			point, err := g.targets(client, "clone").Resolve(ctx, at.Spec)
+			resolver := g.targets(client, "clone")
+			resolver.RefuseLag = !kind.standby
+			point, err := resolver.Resolve(ctx, at.Spec)
 			pos, resolution := point.Position(), &point.Resolution
 			short, cancel := context.WithTimeout(ctx, g.timeout)
 			defer cancel()

@@ -38,6 +38,7 @@ func (r *restore) resolve(ctx context.Context, owner owner) (target.Point, error
 	}
 	resolver := r.g.targets(r.client, "restore")
 	resolver.RequireLatest = r.inPlace && !r.takeOver
+	resolver.RefuseLag = !r.takeOver && !r.standby
 	resolver.Zones.Now = r.g.task.Now
 	resolver.Provisional = r.takeOver
 	point, err := r.g.resolve(ctx, resolver, r.at.Spec)

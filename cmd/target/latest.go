@@ -53,6 +53,14 @@ func (r *Resolver) lookUpCurrent(ctx context.Context, s Spec) (Point, error) {
 	return p, err
 }
 
+// checkLag implements Resolver.RefuseLag. A time that precedes the last commit is not at the end, so it passes.
+func (r *Resolver) checkLag(p Point) error {
+	if !r.RefuseLag || !p.AtEnd || r.latest == nil || !r.latest.Lagging || p.Branch != r.latest.Branch {
+		return nil
+	}
+	return pageapi.Errorf(pageapi.Unavailable, "%s; try again with a longer --timeout, or do without those commits with --lsn %s", r.Staleness(), p.LSN)
+}
+
 // ErrUnknownTime marks the refusal of a time up to which the history is not known to be complete.
 var ErrUnknownTime = errors.New("commits may be missing")
 

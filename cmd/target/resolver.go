@@ -35,6 +35,9 @@ type Resolver struct {
 	// RequireLatest is for the successor of a lost primary. A target at the end of main then fails, and does not merely
 	// warn, if a node that cannot be reached may have later commits.
 	RequireLatest bool
+	// RefuseLag is for a command that makes a copy. A target at the end of main then fails, and does not merely warn, if
+	// the primary is known to have later commits.
+	RefuseLag bool
 	// Provisional is for a take-over, which establishes the latest state later. It hardly waits for a silent primary, and
 	// omits the warning that this state may lack commits.
 	Provisional bool
@@ -80,7 +83,7 @@ func (r *Resolver) Resolve(ctx context.Context, s Spec) (Point, error) {
 	}
 	p, err := r.lookUpCurrent(ctx, s)
 	if err == nil && !s.boundsSpan {
-		err = r.checkTimeIsKnown(p)
+		err = cmp.Or(r.checkLag(p), r.checkTimeIsKnown(p))
 	}
 	if err == nil && p.Warning != "" {
 		fmt.Fprintln(r.Messages, "warning:", p.Warning)

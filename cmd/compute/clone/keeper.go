@@ -257,7 +257,12 @@ func (k *keeper) handle(ctx context.Context, r request) error {
 		if kind := k.clone.Kind(); kind != KindShared && kind != KindPrivate {
 			return nil
 		}
-		return k.change(func(c *Clone) { c.kindFields = KindOrdinary.fields() })
+		if err := k.change(func(c *Clone) { c.kindFields = KindOrdinary.fields() }); err != nil {
+			return err
+		}
+		k.renew = time.Time{} // the nodes learn from the lease that the clone is kept
+		k.keepLease(ctx)
+		return nil
 	}
 	return fmt.Errorf("unrecognized request %q", r.verb)
 }

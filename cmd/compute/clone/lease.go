@@ -35,6 +35,7 @@ func (c *Clone) takeLease(ctx context.Context, client *pageapi.Client, home Home
 		return g.Wait()
 	}
 	want := pageapi.Lease{Pos: pageapi.Position{Branch: c.Branch, LSN: c.LSN}, Holder: c.holder(), Moment: lease == leaseMoment}
+	want.Kept = c.Kind() == KindOrdinary
 	held, err := client.Lease(ctx, want, d)
 	if pageapi.CodeOf(err) == pageapi.OutOfWindow && lease == leaseHistoryIfAny {
 		want.Moment = true
@@ -65,6 +66,7 @@ func (k *keeper) keepLease(ctx context.Context) {
 	err := k.withPages(ctx, func(ctx context.Context, client *pageapi.Client) error {
 		want := pageapi.Lease{ID: l.ID, Pos: pageapi.Position{Branch: k.clone.Branch, LSN: k.clone.LSN}, Holder: k.clone.holder()}
 		want.Moment = k.clone.policy().lease == leaseMoment
+		want.Kept = k.clone.Kind() == KindOrdinary
 		renewed, err := client.Lease(ctx, want, l.For)
 		if pageapi.CodeOf(err) == pageapi.OutOfWindow { // it has ended: the pages may be there still
 			want.ID = 0

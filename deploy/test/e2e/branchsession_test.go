@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"net/url"
 	"strings"
+	"syscall"
 	"testing"
 
 	"github.com/jackc/pgx/v5/pgconn"
@@ -107,4 +108,65 @@ func TestUnloggedRowsKeepABranchAwake_Slow(t *testing.T) {
 	queryFails(t, next, "select", "ALTER SYSTEM")
 	mustQuery(t, dev, "alter system reset work_mem")
 	eventually(t, "the branch makes room again", nextWakes)
+}
+
+func TestBranchOutlastsARestartOfItsEndpoint_Slow(t *testing.T) {
+	t.Parallel()
+	n := newNode(t)
+	shopPrimary(t, n).MustSQL(t, "postgres", "create unlogged table inherited (id serial primary key, p point)", "create index on inherited using gist (p)")
+	for name, flags := range map[string][]string{"plain": nil, "small": {"--branch-disk", "256MB"}} {
+		d := newEndpoint(t, n, flags...)
+		dev := withLogin(d.branch(n, "create", name), "branch_"+name, "postgres")
+		const fill = "insert into inherited (p) select point(i, i) from generate_series(1, 20000) i"
+		const check = `select (select count(*) from inherited where p <@ box '(0,0),(99999,99999)')
+			|| ' ' || (select max(id) from inherited) || ' ' || (select count(*) from own) || ' ' || current_setting('work_mem')`
+		mustQuery(t, dev, "create unlogged table own as select generate_series(1, 1000)")
+		mustQuery(t, dev, "alter system set work_mem = '7MB'")
+		mustQuery(t, dev, "alter database postgres set enable_seqscan = off")
+		for round := 1; round <= 2; round++ {
+			mustQuery(t, dev, fill)
+			if err := connectTo(t, dev).Exec(t.Context(), "begin; insert into own values (0)").Close(); err != nil {
+				t.Fatal(err)
+			}
+			d.stop(syscall.SIGTERM)
+			d.start()
+			if notices := loginNotices(t, dev); notices != "" {
+				t.Errorf("the first session was told %q", notices)
+			}
+			want(t, dev, check, fmt.Sprintf("%d %[1]d 1000 7MB", round*20000))
+		}
+
+		// Another endpoint has written meanwhile, so the files no longer fit.
+		d.stop(syscall.SIGTERM)
+		other := newEndpoint(t, n)
+		mustQuery(t, other.through(dev), "create table later ()")
+		other.stop(syscall.SIGTERM)
+		d.start()
+		want(t, dev, "select count(*) from own", "0")
+	}
+}
+
+func TestNewBranchHasTheLatestSettings_Slow(t *testing.T) {
+	t.Parallel()
+	n := newNode(t)
+	s := shopPrimary(t, n)
+	d := newEndpoint(t, n)
+	want(t, d.branch(n, "create", "first"), "show work_mem", "4MB")
+	s.MustSQL(t, "postgres", "alter system set work_mem = '9MB'", "select pg_reload_conf()")
+	s.MustSQL(t, "postgres", "create table after_reload ()")
+	want(t, d.branch(n, "create", "second"), "show work_mem", "9MB")
+}
+
+func TestKeptCloneHoldsItsBranch_Slow(t *testing.T) {
+	t.Parallel()
+	n := newNode(t)
+	shopPrimary(t, n)
+	d := newEndpoint(t, n)
+	mustQuery(t, d.branch(n, "create", "dev"), "create table t ()")
+	n.Must(t, "clone", "create", "mine", "--source", "dev", "--clones", d.home.Dir)
+	for _, command := range []string{"reset", "rm"} {
+		refused(t, n, 1, []string{"clone mine", "--abandon-mounts"}, "branch", command, "dev")
+	}
+	n.Must(t, "clone", "rm", "mine", "--clones", d.home.Dir)
+	d.branch(n, "reset", "dev")
 }

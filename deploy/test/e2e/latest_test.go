@@ -57,7 +57,7 @@ func mustBeCurrent(t *testing.T, n *nodetest.Node, text string, args ...string) 
 
 func TestLatestHasEveryCommit_Slow(t *testing.T) {
 	t.Parallel()
-	s, n := newPrimary(t, map[string]string{"autovacuum": "off"}), newNode(t)
+	s, n := newPrimary(t, map[string]string{"autovacuum": "off"}), newNode(t, "--store", "file://"+t.TempDir())
 	s.MustSQL(t, "postgres", "create table t (i int)", "create role reader superuser login password 'secret'")
 	attach(t, n, s)
 	commit := func(t *testing.T) (xid string) {
@@ -108,6 +108,11 @@ func TestLatestHasEveryCommit_Slow(t *testing.T) {
 		xid := commit(t)
 		refused(t, n, 0, behind, "rel", "size", "t", "--timeout", "3s")
 		mustBeCurrent(t, n, first, "lsn", "--xid", first)
+		dir := filepath.Join(t.TempDir(), "copy")
+		for _, command := range [][]string{{"restore", dir}, {"branch", "create", "late"}, {"clone", "create", "late", "--clones", newCloneHome(t, n).Dir}} {
+			refused(t, n, 5, append(behind, "--lsn"), append(command, "--timeout", "3s")...)
+		}
+		refused(t, n, 5, []string{"lacks the latest commits"}, "backup", "now", "--timeout", "3s")
 		resume()
 		mustBeCurrent(t, n, xid, "lsn", "--xid", xid)
 	})

@@ -18,13 +18,15 @@ import (
 )
 
 // Upload brings the backup of the client's source up to the primary's latest commit, and returns its state as the
-// leader sees it. If the nodes do not get that commit within the timeout, it uploads what they have and sets a warning.
+// leader sees it. If the nodes do not get that commit within the timeout, it uploads what they have and fails. If the
+// primary does not tell its latest commit, it sets a warning.
 func Upload(ctx context.Context, c *pageapi.Client, phase fsm.Phase, timeout time.Duration, rebuild bool) (*State, error) {
 	var latest pageapi.Resolution
+	var behind error
 	if phase == fsm.Following || phase == fsm.Reimporting {
 		targets := &target.Resolver{Client: c, Timeout: timeout, Quiet: true}
 		if found, err := targets.CatchUp(ctx); err != nil {
-			latest.Stale = err.Error()
+			behind = err
 		} else {
 			latest = *found
 		}
@@ -35,8 +37,13 @@ func Upload(ctx context.Context, c *pageapi.Client, phase fsm.Phase, timeout tim
 		return nil, err
 	case phase == fsm.Importing && len(resp.Branches) == 0:
 		return nil, pageapi.Errorf(pageapi.OutOfWindow, "nothing can be uploaded until the base backup is complete")
+	case latest.Lagging:
+		behind = errors.New(latest.Stale)
 	case endsBefore(resp, latest):
-		latest.Stale = fmt.Sprintf("not all nodes reached %s within the timeout", latest.LSN)
+		behind = fmt.Errorf("not all nodes reached %s within the timeout", latest.LSN)
+	}
+	if behind != nil {
+		return nil, pageapi.Errorf(pageapi.Unavailable, "the backup lacks the latest commits: %w; try again with a longer --timeout", behind)
 	}
 	state := StateOf(resp)
 	if latest.Stale != "" {

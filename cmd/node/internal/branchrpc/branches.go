@@ -35,12 +35,13 @@ type Service struct {
 	Named    *named.Keeper
 	Store    *chunk.Store
 
-	Readable    func(context.Context, pageapi.Position) (pageapi.Position, error) // waits until a position can be read
-	Connect     func() (*pageapi.Client, error)                                   // to the pages of the source, as this node
-	SetTimeline func(*command.PutNamedBranch) error
-	AwaitRoot   func(context.Context) // waits until the object store has the current state
-	OwnerOf     func(pki.Identity) string
-	Status      func(error) error // converts an error of the cluster for gRPC
+	Readable     func(context.Context, pageapi.Position) (pageapi.Position, error) // waits until a position can be read
+	Connect      func() (*pageapi.Client, error)                                   // to the pages of the source, as this node
+	CaptureFiles func(context.Context, pageapi.Position)                           // reads the primary's configuration files if they apply there
+	SetTimeline  func(*command.PutNamedBranch) error
+	AwaitRoot    func(context.Context) // waits until the object store has the current state
+	OwnerOf      func(pki.Identity) string
+	Status       func(error) error // converts an error of the cluster for gRPC
 }
 
 // barrierWait bounds a read barrier that is optional.
@@ -385,6 +386,9 @@ func (s *Service) place(ctx context.Context, c *command.PutNamedBranch, point *p
 	}
 	if at, err = s.Readable(ctx, at); err != nil {
 		return pageapi.StatusError(err)
+	}
+	if from == nil {
+		s.CaptureFiles(ctx, at)
 	}
 	c.Database = cmp.Or(c.Database, "postgres")
 	c.Masked = c.Masks()

@@ -43,8 +43,10 @@ var (
 	errFenced     = errors.New("the primary is fenced by a pending take-over")
 	errNoAnswer   = errors.New("the primary could not be asked for its latest commit")
 	errSetBack    = errors.New("the primary has less WAL than the history")
-	errBehind     = errors.New("the node did not catch up with the primary within the timeout")
 )
+
+// ErrBehind is the error of Wait if the primary has answered.
+var ErrBehind = errors.New("the node did not catch up with the primary within the timeout")
 
 // RecordEnd lowers an LSN that the node has received, but that lies within an incomplete record, to the record's start.
 type RecordEnd func(branch uint32, lsn pg.LSN) pg.LSN
@@ -120,7 +122,7 @@ func (w *Waiter) awaitPrimary(ctx context.Context) error {
 		return err
 	}
 	if p.Inserted != 0 {
-		if err := w.awaitTransactions(ctx, p); err == nil || errors.Is(err, errBehind) {
+		if err := w.awaitTransactions(ctx, p); err == nil || errors.Is(err, ErrBehind) {
 			return err
 		}
 	}
@@ -185,7 +187,7 @@ func (w *Waiter) awaitTransactions(ctx context.Context, p stream.WALEnd) error {
 	}, stream.SQL)
 	for err == nil && len(xids) > 0 {
 		if retry.Sleep(ctx, pollInterval) != nil {
-			return errBehind
+			return ErrBehind
 		}
 		xids, err = w.inProgress(ctx, p, slices.Values(xids))
 	}
@@ -292,7 +294,7 @@ func identityOf(s *fsm.State) stream.ServerIdentity {
 func until(ctx context.Context, done func() bool) error {
 	for !done() {
 		if retry.Sleep(ctx, pollInterval) != nil {
-			return errBehind
+			return ErrBehind
 		}
 	}
 	return nil

@@ -152,10 +152,10 @@ func needed(s *cluster.State, b *command.NamedBranch) bool {
 	return len(s.Named.Children(b.Name)) > 0 || s.Named.Refresh(b.Name) != nil || mounted(s, b)
 }
 
-// mounted reports whether a mount reads from one of a branch's lineages.
+// mounted reports whether a mount or a kept clone reads from one of a branch's lineages.
 func mounted(s *cluster.State, b *command.NamedBranch) bool {
 	return slices.ContainsFunc(s.Leases, func(l fsm.Lease) bool {
 		of := s.Named.Number(l.Branch)
-		return l.Protected() && of != nil && of.Name == b.Name
+		return (l.Protected() || l.Kept) && of != nil && of.Name == b.Name
 	})
 }

@@ -264,7 +264,7 @@ func (o *Objects) listArchive(ctx context.Context, id archive.ID) (*backup.Conte
 func leaseRecord(l fsm.Lease) backup.Lease {
 	m := l.Mount
 	record := backup.Lease{
-		Number: l.Number, Branch: l.Branch, LSN: l.LSN, Seconds: l.Seconds, Holder: l.Holder, Owner: l.Owner, History: !l.Moment || m.History,
+		Number: l.Number, Branch: l.Branch, LSN: l.LSN, Seconds: l.Seconds, Holder: l.Holder, Owner: l.Owner, History: !l.Moment || m.History, Kept: l.Kept,
 		Mount: backup.Mount{ID: m.ID, Role: m.Role, NextBranch: m.Next.Branch, NextLSN: m.Next.LSN, KeepsLimit: m.KeepsLimit, Mismatch: m.Mismatch},
 	}
 	if m.KeepsLimit {

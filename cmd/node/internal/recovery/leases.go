@@ -52,7 +52,7 @@ func leaseCommand(l backup.Lease, now time.Time) command.Command {
 	if l.Mount.ID == "" {
 		return &command.Lease{
 			Number: l.Number, Branch: l.Branch, LSN: l.LSN, Seconds: l.Seconds, Holder: l.Holder, Owner: l.Owner, Moment: !l.History,
-			ExpiresUS: now.Add(time.Duration(l.Seconds) * time.Second).UnixMicro(),
+			ExpiresUS: now.Add(time.Duration(l.Seconds) * time.Second).UnixMicro(), Kept: l.Kept,
 		}
 	}
 	return &command.PutMount{

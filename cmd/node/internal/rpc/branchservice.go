@@ -25,6 +25,11 @@ func newBranchService(n *Services) *branchService {
 		Readable: func(ctx context.Context, at pageapi.Position) (pageapi.Position, error) {
 			return home.pages.Position(ctx, at, resolveWait)
 		},
+		CaptureFiles: func(ctx context.Context, at pageapi.Position) {
+			if at.Branch == home.pages.main() {
+				home.refreshFiles(ctx, at.Branch, at.LSN)
+			}
+		},
 	}}
 }
 

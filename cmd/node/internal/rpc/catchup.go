@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"everpage/cmd/node/internal/follow"
+	"everpage/cmd/node/internal/latest"
 	"everpage/cmd/node/internal/objectstore"
 	"everpage/cmd/node/internal/reconcile"
 	"everpage/cmd/node/internal/survey"
@@ -14,25 +15,31 @@ import (
 	"everpage/wal/pg"
 )
 
-// catchUp implements pageapi.Target.CatchUp and AwaitReplay, and returns pageapi.Resolution.Stale.
-func (n *Services) catchUp(ctx context.Context, t *pageapi.Target) (stale string, err error) {
+// staleness has the fields of pageapi.Resolution that say why commits may be missing.
+type staleness struct {
+	reason  string
+	lagging bool
+}
+
+// catchUp implements pageapi.Target.CatchUp and AwaitReplay.
+func (n *Services) catchUp(ctx context.Context, t *pageapi.Target) (stale staleness, err error) {
 	lineage := n.pages.branch(t.Branch)
 	switch {
 	case n.cluster.State().Named.Number(lineage) != nil:
-		return n.catchUpBranch(ctx, lineage, t.CatchUp), nil
+		return staleness{reason: n.catchUpBranch(ctx, lineage, t.CatchUp)}, nil
 	case t.CatchUp > 0:
 		t.Branch = 0 // a failover can move main meanwhile
 		return n.home().catchUpMain(ctx, *t)
 	case t.Anywhere:
 		for _, b := range n.cluster.State().Branches {
 			if r := n.follow.LocalReplay(b.Number); r.Replayed < r.End && r.Branch != lineage {
-				return "", replayError(r, false)
+				return stale, replayError(r, false)
 			}
 		}
-		return "", nil
+		return stale, nil
 	}
 	_, err = n.awaitReplay(ctx, lineage, t.LSN)
-	return "", err
+	return stale, err
 }
 
 func (n *Services) catchUpBranch(ctx context.Context, branch uint32, wait time.Duration) (stale string) {
@@ -55,7 +62,7 @@ func (n *Services) catchUpBranch(ctx context.Context, branch uint32, wait time.D
 }
 
 // catchUpMain waits for the primary. If that fails, main must at least have all WAL of the cluster and its archive.
-func (n *Services) catchUpMain(ctx context.Context, t pageapi.Target) (stale string, err error) {
+func (n *Services) catchUpMain(ctx context.Context, t pageapi.Target) (stale staleness, err error) {
 	waiting, cancel := context.WithTimeout(ctx, t.CatchUp)
 	defer cancel()
 	wait := n.opt.Latest.Wait
@@ -64,7 +71,7 @@ func (n *Services) catchUpMain(ctx context.Context, t pageapi.Target) (stale str
 	}
 	reason := wait(waiting)
 	if reason == nil {
-		return "", nil
+		return stale, nil
 	}
 	doubts, err := n.awaitReplay(ctx, n.cluster.State().Main, 0)
 	if replay, ok := errors.AsType[*pageapi.ReplayError](err); ok && replay.Growing && !t.AwaitReplay {
@@ -74,12 +81,14 @@ func (n *Services) catchUpMain(ctx context.Context, t pageapi.Target) (stale str
 		err = n.checkNewest(ctx)
 	}
 	if n.objects.Temporary() { // its caller asks for the end of the archive, and knows the losses
-		return strings.Join(doubts, ", and "), err
+		return staleness{reason: strings.Join(doubts, ", and ")}, err
 	}
 	if n.objects.EndsEarly(n.cluster.State().Main) {
 		doubts = append(doubts, objectstore.EndsEarlyText)
 	}
-	return strings.Join(append([]string{reason.Error()}, doubts...), ", and "), err
+	stale.reason = strings.Join(append([]string{reason.Error()}, doubts...), ", and ")
+	stale.lagging = errors.Is(reason, latest.ErrBehind)
+	return stale, err
 }
 
 // checkNewest fails unless every other host confirms that it has no more of main's WAL than this node has replayed.

@@ -73,6 +73,7 @@ func (l leases) Lease(ctx context.Context, lease pageapi.Lease, d time.Duration)
 	if c.State().AllKnow(fsm.LeaseFormat) { // others can't read it
 		want.Moment, want.Owner, want.ExpiresUS = lease.Moment, ownerOf(who), began.Add(d).UnixMicro()
 	}
+	want.Kept = lease.Kept && c.State().Format >= fsm.SenderFormat
 	id, err := cluster.ProposeFor[uint64](ctx, c, want)
 	if err != nil {
 		return lease, leaseError(err)

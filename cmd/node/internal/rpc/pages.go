@@ -44,7 +44,7 @@ type pages struct {
 	awaitLatest func(ctx context.Context, branch uint32) error
 	state       func() *fsm.State
 	// catchUp waits for the commits that have returned, and says why some may be missing.
-	catchUp func(ctx context.Context, t *pageapi.Target) (stale string, err error)
+	catchUp func(ctx context.Context, t *pageapi.Target) (staleness, error)
 	// checkReplayed fails while this node replays WAL that a lineage needs.
 	checkReplayed func(branch uint32) error
 	// files are a branch's configuration files. askForFiles has the cluster learn those that count at an LSN first, if the primary can be asked.
@@ -504,7 +504,7 @@ func (p *pages) Resolve(ctx context.Context, t pageapi.Target) (*pageapi.Resolut
 		return nil, pageapi.Errorf(pageapi.Denied, "%s may not look into lineage %d", who, t.Branch)
 	}
 	resolver := target.Resolver{Store: p.store, State: p.state, Locate: p.locate, Coded: coded}
-	var stale string
+	var stale staleness
 	if t.CatchUp > 0 || t.AwaitReplay {
 		var err error
 		if stale, err = p.catchUp(ctx, &t); err != nil {
@@ -516,7 +516,8 @@ func (p *pages) Resolve(ctx context.Context, t pageapi.Target) (*pageapi.Resolut
 		return nil, cmp.Or(p.checkReplayed(p.branch(t.Branch)), err)
 	}
 	if err == nil {
-		r.Stale = stale
+		r.Stale = stale.reason
+		r.Lagging = stale.lagging
 	}
 	return r, err
 }

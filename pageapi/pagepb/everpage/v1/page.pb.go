@@ -2267,6 +2267,7 @@ type ResolveTargetResponse struct {
 	Branch        uint32                 `protobuf:"varint,4,opt,name=branch,proto3" json:"branch,omitempty"`    // lineage of the LSN, with main resolved to its number
 	Major         uint32                 `protobuf:"varint,5,opt,name=major,proto3" json:"major,omitempty"`      // PostgreSQL version of the lineage; 0: not reported
 	Stale         *string                `protobuf:"bytes,6,opt,name=stale,proto3,oneof" json:"stale,omitempty"` // only with catch_up_ms: why commits may be missing, or empty if none is
+	Lagging       bool                   `protobuf:"varint,7,opt,name=lagging,proto3" json:"lagging,omitempty"`  // stale, although the primary has answered
 	Checksum      uint64                 `protobuf:"varint,15,opt,name=checksum,proto3" json:"checksum,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2342,6 +2343,13 @@ func (x *ResolveTargetResponse) GetStale() string {
 		return *x.Stale
 	}
 	return ""
+}
+
+func (x *ResolveTargetResponse) GetLagging() bool {
+	if x != nil {
+		return x.Lagging
+	}
+	return false
 }
 
 func (x *ResolveTargetResponse) GetChecksum() uint64 {
@@ -2443,6 +2451,7 @@ type LeaseLsnRequest struct {
 	Lease         uint64                 `protobuf:"varint,4,opt,name=lease,proto3" json:"lease,omitempty"`     // the one to renew or to end; 0 makes a new one
 	Holder        string                 `protobuf:"bytes,5,opt,name=holder,proto3" json:"holder,omitempty"`    // shown to users as the reason why history is retained
 	Moment        bool                   `protobuf:"varint,6,opt,name=moment,proto3" json:"moment,omitempty"`   // only this LSN is needed, not the history since
+	Kept          bool                   `protobuf:"varint,7,opt,name=kept,proto3" json:"kept,omitempty"`       // it holds pages of a clone that has data of its own
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2515,6 +2524,13 @@ func (x *LeaseLsnRequest) GetHolder() string {
 func (x *LeaseLsnRequest) GetMoment() bool {
 	if x != nil {
 		return x.Moment
+	}
+	return false
+}
+
+func (x *LeaseLsnRequest) GetKept() bool {
+	if x != nil {
+		return x.Kept
 	}
 	return false
 }
@@ -3253,14 +3269,15 @@ const file_everpage_v1_page_proto_rawDesc = "" +
 	"\x06branch\x18\x01 \x01(\rR\x06branch\x12!\n" +
 	"\freplayed_lsn\x18\x02 \x01(\x04R\vreplayedLsn\x12\x17\n" +
 	"\aend_lsn\x18\x03 \x01(\x04R\x06endLsn\x12\x18\n" +
-	"\agrowing\x18\x04 \x01(\bR\agrowing\"\xde\x01\n" +
+	"\agrowing\x18\x04 \x01(\bR\agrowing\"\xf8\x01\n" +
 	"\x15ResolveTargetResponse\x12\x10\n" +
 	"\x03lsn\x18\x01 \x01(\x04R\x03lsn\x12\x12\n" +
 	"\x04note\x18\x02 \x01(\tR\x04note\x120\n" +
 	"\x06around\x18\x03 \x03(\v2\x18.everpage.v1.CommitEntryR\x06around\x12\x16\n" +
 	"\x06branch\x18\x04 \x01(\rR\x06branch\x12\x14\n" +
 	"\x05major\x18\x05 \x01(\rR\x05major\x12\x19\n" +
-	"\x05stale\x18\x06 \x01(\tH\x00R\x05stale\x88\x01\x01\x12\x1a\n" +
+	"\x05stale\x18\x06 \x01(\tH\x00R\x05stale\x88\x01\x01\x12\x18\n" +
+	"\alagging\x18\a \x01(\bR\alagging\x12\x1a\n" +
 	"\bchecksum\x18\x0f \x01(\x04R\bchecksumB\b\n" +
 	"\x06_stale\"\x96\x01\n" +
 	"\vCommitEntry\x12\x1b\n" +
@@ -3269,14 +3286,15 @@ const file_everpage_v1_page_proto_rawDesc = "" +
 	"\x04kind\x18\x03 \x01(\tR\x04kind\x12\x10\n" +
 	"\x03xid\x18\x04 \x01(\rR\x03xid\x12\x17\n" +
 	"\atime_us\x18\x05 \x01(\x10R\x06timeUs\x12\x12\n" +
-	"\x04name\x18\x06 \x01(\fR\x04name\"\x9b\x01\n" +
+	"\x04name\x18\x06 \x01(\fR\x04name\"\xaf\x01\n" +
 	"\x0fLeaseLsnRequest\x12\x16\n" +
 	"\x06branch\x18\x01 \x01(\rR\x06branch\x12\x10\n" +
 	"\x03lsn\x18\x02 \x01(\x04R\x03lsn\x12\x18\n" +
 	"\aseconds\x18\x03 \x01(\rR\aseconds\x12\x14\n" +
 	"\x05lease\x18\x04 \x01(\x04R\x05lease\x12\x16\n" +
 	"\x06holder\x18\x05 \x01(\tR\x06holder\x12\x16\n" +
-	"\x06moment\x18\x06 \x01(\bR\x06moment\"{\n" +
+	"\x06moment\x18\x06 \x01(\bR\x06moment\x12\x12\n" +
+	"\x04kept\x18\a \x01(\bR\x04kept\"{\n" +
 	"\x10LeaseLsnResponse\x12\x14\n" +
 	"\x05lease\x18\x01 \x01(\x04R\x05lease\x12\x1d\n" +
 	"\n" +
