@@ -20,6 +20,7 @@ import (
 	"everpage/chunk"
 	"everpage/cluster/placement"
 	"everpage/deploy/test/randtest"
+	"everpage/deploy/test/storetest"
 	"everpage/wal"
 	"everpage/wal/pg"
 )
@@ -129,7 +130,6 @@ func (w *world) uploader(s store.Store, dir string) (*Uploader, *Local) {
 	}
 	return New(Options{
 		Store: s, Registry: r, History: w.s, Dir: dir, Every: time.Second, Bytes: 1 << 20, Archived: func(uint32) pg.LSN { return ^pg.LSN(0) }, Hurry: func() {},
-		RetainImages: func() bool { return true },
 		Root: func() (Root, bool) {
 			return Root{Format: CompressedRoot, Cluster: "test", SystemID: 7, Major: 15, WALSegmentSize: wal.MinSegmentSize, History: wal.History{Timeline: 1}}, true
 		},
@@ -271,7 +271,7 @@ func (w *world) recover(objects store.Store) pg.LSN {
 
 func TestBackupAndRecovery(t *testing.T) {
 	seed := randtest.Seed(t)
-	w, objects, dir := newWorld(t, seed), store.NewMemory(), t.TempDir()
+	w, objects, dir := newWorld(t, seed), storetest.NewMemory(), t.TempDir()
 	counted := store.Count(objects)
 	w.grow(120)
 	for i := range 30 { // far enough for layers to be made one, and for bases to be made anew
@@ -343,22 +343,22 @@ func scrubbed(t *testing.T, objects store.Store, dir string, want int) {
 
 // TestUploadFaults lets each call of an upload fail in each way, and has another node recover from what is there at each moment.
 func TestUploadFaults(t *testing.T) {
-	testUploadFaults(t, map[string]store.Fault{
-		"answer lost": {After: &store.Error{Kind: store.ErrUnavailable, Err: store.ErrInjected}},
+	testUploadFaults(t, map[string]storetest.Fault{
+		"answer lost": {After: &store.Error{Kind: store.ErrUnavailable, Err: storetest.ErrInjected}},
 	})
 }
 
 func TestUploadFaults_Slow(t *testing.T) {
 	TestUploadFaults(t)
-	testUploadFaults(t, map[string]store.Fault{
-		"refused": {Err: &store.Error{Kind: store.ErrThrottled, Err: store.ErrInjected}},
-		"denied":  {Err: &store.Error{Kind: store.ErrAuth, Err: store.ErrInjected}},
+	testUploadFaults(t, map[string]storetest.Fault{
+		"refused": {Err: &store.Error{Kind: store.ErrThrottled, Err: storetest.ErrInjected}},
+		"denied":  {Err: &store.Error{Kind: store.ErrAuth, Err: storetest.ErrInjected}},
 		"cut":     {Truncate: true},
 		"flipped": {Flip: true},
 	})
 }
 
-func testUploadFaults(t *testing.T, faults map[string]store.Fault) {
+func testUploadFaults(t *testing.T, faults map[string]storetest.Fault) {
 	for name, fault := range faults {
 		t.Run(strings.ReplaceAll(name, " ", "_"), func(t *testing.T) {
 			t.Parallel()
@@ -367,16 +367,16 @@ func testUploadFaults(t *testing.T, faults map[string]store.Fault) {
 	}
 }
 
-func uploadFault(t *testing.T, fault store.Fault, at int) (reached bool) {
-	w, objects, dir := newWorld(t, 1), store.NewMemory(), t.TempDir()
+func uploadFault(t *testing.T, fault storetest.Fault, at int) (reached bool) {
+	w, objects, dir := newWorld(t, 1), storetest.NewMemory(), t.TempDir()
 	calls := 0
-	faulty := &store.Faulty{Store: objects, Decide: func(string, string) store.Fault {
+	faulty := &storetest.Faulty{Store: objects, Decide: func(string, string) storetest.Fault {
 		calls++
 		if calls-1 == at {
 			reached = true
 			return fault
 		}
-		return store.Fault{}
+		return storetest.Fault{}
 	}}
 	var promised pg.LSN
 	w.grow(60)
@@ -412,7 +412,7 @@ func uploadFault(t *testing.T, fault store.Fault, at int) (reached bool) {
 }
 
 func TestDamageIsFound(t *testing.T) {
-	w, objects, dir := newWorld(t, 3), store.NewMemory(), t.TempDir()
+	w, objects, dir := newWorld(t, 3), storetest.NewMemory(), t.TempDir()
 	w.grow(60)
 	u, _ := w.uploader(objects, dir)
 	if err := u.upload(t.Context()); err != nil {
@@ -458,7 +458,7 @@ func (d *deposed) Set(context.Context, uint32, placement.Shard, Current, Next) e
 
 // TestOldOwnerChangesNothing: a node that lost its shards in its sleep neither deletes nor replaces anything.
 func TestOldOwnerChangesNothing(t *testing.T) {
-	w, objects, dir := newWorld(t, 4), store.NewMemory(), t.TempDir()
+	w, objects, dir := newWorld(t, 4), storetest.NewMemory(), t.TempDir()
 	w.grow(60)
 	u, _ := w.uploader(objects, dir)
 	if err := u.upload(t.Context()); err != nil {
@@ -497,7 +497,7 @@ func TestRef(t *testing.T) {
 
 // TestShardThatCantBeFilled: it comes after all others, and its error stays until it is filled.
 func TestShardThatCantBeFilled(t *testing.T) {
-	w, objects, dir := newWorld(t, randtest.Seed(t)), store.NewMemory(), t.TempDir()
+	w, objects, dir := newWorld(t, randtest.Seed(t)), storetest.NewMemory(), t.TempDir()
 	w.grow(200)
 	u, r := w.uploader(objects, dir)
 	s := w.uploaded(u, objects)

@@ -12,6 +12,7 @@ import (
 	"everpage/backup/store"
 	"everpage/cluster/placement"
 	"everpage/deploy/test/randtest"
+	"everpage/deploy/test/storetest"
 	"everpage/wal/pg"
 )
 
@@ -53,11 +54,11 @@ func TestCollectBesideUploads_Slow(t *testing.T) {
 
 // collectBeside collects before the call with this number. It returns how often the upload was made again for that.
 func collectBeside(t *testing.T, at int) (reached bool, again int) {
-	w, objects, dir := newWorld(t, 1), store.NewMemory(), t.TempDir()
+	w, objects, dir := newWorld(t, 1), storetest.NewMemory(), t.TempDir()
 	w.grow(60)
 	calls, inside := 0, false
 	var hook func(name string)
-	faulty := &store.Faulty{Store: objects, Decide: func(_, name string) store.Fault {
+	faulty := &storetest.Faulty{Store: objects, Decide: func(_, name string) storetest.Fault {
 		if !inside {
 			if calls++; calls-1 == at {
 				reached, inside = true, true
@@ -65,7 +66,7 @@ func collectBeside(t *testing.T, at int) (reached bool, again int) {
 				inside = false
 			}
 		}
-		return store.Fault{}
+		return storetest.Fault{}
 	}}
 	u, r := w.uploader(faulty, dir)
 	other, _ := w.uploader(objects, t.TempDir())
@@ -130,7 +131,7 @@ func (o *overtaken) Set(ctx context.Context, branch uint32, shard placement.Shar
 
 // TestNowIsMadeAgain: who asks for a backup doesn't hear of what was faster than it.
 func TestNowIsMadeAgain(t *testing.T) {
-	w, objects, dir := newWorld(t, 1), store.NewMemory(), t.TempDir()
+	w, objects, dir := newWorld(t, 1), storetest.NewMemory(), t.TempDir()
 	w.grow(60)
 	u, r := w.uploader(objects, dir)
 	refusing := &overtaken{Local: r}
@@ -175,7 +176,7 @@ func (e elsewhere) List(ctx context.Context, prefix string, fn func(store.Info) 
 // TestCollectByTheStoresClock: what is old is so by the store's clock, however far ours is off.
 func TestCollectByTheStoresClock(t *testing.T) {
 	for _, off := range []time.Duration{-5 * time.Hour, 5 * time.Hour} {
-		w, objects, dir := newWorld(t, 2), elsewhere{store.NewMemory(), off}, t.TempDir()
+		w, objects, dir := newWorld(t, 2), elsewhere{storetest.NewMemory(), off}, t.TempDir()
 		u, r := w.uploader(objects, dir)
 		c := collector(t, objects, dir)
 		c.Registry, c.HoldRoots = r, u.HoldRoots
@@ -203,7 +204,7 @@ func TestCollectByTheStoresClock(t *testing.T) {
 
 // TestRootsOfOldLeaders: the newest root is that of whoever led last, even where a leader did not notice that another one led for a while.
 func TestRootsOfOldLeaders(t *testing.T) {
-	w, objects := newWorld(t, 2), store.NewMemory()
+	w, objects := newWorld(t, 2), storetest.NewMemory()
 	w.grow(60)
 	newest := func(want pg.LSN) {
 		t.Helper()

@@ -18,6 +18,7 @@ import (
 	"everpage/backup/store"
 	"everpage/chunk"
 	"everpage/cluster/placement"
+	"everpage/deploy/test/storetest"
 	"everpage/wal/pg"
 )
 
@@ -87,7 +88,7 @@ func TestFlippedBitInALayer_Slow(t *testing.T) { testFlippedBits(t, 3) }
 
 // testFlippedBits flips bits at both ends of a layer, where all but the versions is, and a few among the versions.
 func testFlippedBits(t *testing.T, step int64) {
-	objects := store.NewMemory()
+	objects := storetest.NewMemory()
 	x := newLargestShard(t, objects, minImageSaves)
 	for _, l := range x.Layers[:2] {
 		b, err := store.ReadAll(t.Context(), objects, l.Object, l.Offset, l.Length)
@@ -112,7 +113,7 @@ func testFlippedBits(t *testing.T, step int64) {
 
 // Without its end, a delta layer must not pass for one without versions.
 func TestLayerWithoutItsEnd(t *testing.T) {
-	objects := store.NewMemory()
+	objects := storetest.NewMemory()
 	x := newLargestShard(t, objects, minImageSaves)
 	l := x.Layers[2]
 	b, err := store.ReadAll(t.Context(), objects, l.Object, 0, l.Offset+l.Length)
@@ -135,7 +136,7 @@ func TestCorruptFrameCostsOnlyItsPages(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	objects := store.NewMemory()
+	objects := storetest.NewMemory()
 	x := newLargestShard(t, store.Encrypt(objects, keys), minImageSaves)
 	l := x.Layers[0]
 	damaged := store.Encrypt(flippedBits{objects, map[string]int64{l.Object: l.Offset + store.FrameSize}}, keys)
@@ -154,27 +155,27 @@ func TestCorruptFrameCostsOnlyItsPages(t *testing.T) {
 }
 
 func TestFailedRequestsProveNoDamage(t *testing.T) {
-	objects := store.NewMemory()
+	objects := storetest.NewMemory()
 	x := newLargestShard(t, objects, minImageSaves)
 	l := x.Layers[2]
-	faults := []store.Fault{{}, {Truncate: true}}
+	faults := []storetest.Fault{{}, {Truncate: true}}
 	for _, kind := range []error{store.ErrNotExist, store.ErrAuth, store.ErrArchived, store.ErrKey, store.ErrUnavailable, io.EOF} {
-		faults = append(faults, store.Fault{Err: &store.Error{Op: "get", Name: l.Object, Kind: kind}})
+		faults = append(faults, storetest.Fault{Err: &store.Error{Op: "get", Name: l.Object, Kind: kind}})
 	}
 	for _, fault := range faults {
 		var requests atomic.Int32
-		src := NewSource(&store.Faulty{Store: objects, Decide: func(_, name string) store.Fault {
+		src := NewSource(&storetest.Faulty{Store: objects, Decide: func(_, name string) storetest.Fault {
 			if name != l.Object {
-				return store.Fault{}
+				return storetest.Fault{}
 			}
 			if requests.Add(1) <= 3 { // damaged in transit
-				return store.Fault{Flip: true}
+				return storetest.Fault{Flip: true}
 			}
 			return fault
 		}}, x.registry)
 		for key := range x.want {
 			_, err := src.Versions(t.Context(), testBranch, key, x.Hi)
-			if chunk.IsLost(err) || (err != nil && fault == store.Fault{}) {
+			if chunk.IsLost(err) || (err != nil && fault == storetest.Fault{}) {
 				t.Fatalf("%+v: %v", fault, err)
 			}
 		}
@@ -182,7 +183,7 @@ func TestFailedRequestsProveNoDamage(t *testing.T) {
 }
 
 func TestPageIsLostOnlyWithItsImage(t *testing.T) {
-	objects := store.NewMemory()
+	objects := storetest.NewMemory()
 	x := newLargestShard(t, objects, 1<<10)
 	for x.Image == nil {
 		x.world.uploads(x.uploads, 1, 400)
@@ -192,7 +193,7 @@ func TestPageIsLostOnlyWithItsImage(t *testing.T) {
 	l := x.Layers[x.layersUpTo(image.Hi)-1]
 	var denied error
 	flips := flippedBits{objects, map[string]int64{l.Object: l.Offset + 1000}}
-	damaged := &store.Faulty{Store: flips, Decide: func(_, name string) (f store.Fault) {
+	damaged := &storetest.Faulty{Store: flips, Decide: func(_, name string) (f storetest.Fault) {
 		if name == image.Object {
 			f.Err = denied
 		}
@@ -227,7 +228,7 @@ func TestPageIsLostOnlyWithItsImage(t *testing.T) {
 // A fill imports the base layer before it fails on a delta layer, and a flush makes images of long chains. Neither may
 // put a page together without the lost versions.
 func TestLostPageStaysLostUntilItsNextImage(t *testing.T) {
-	objects := store.NewMemory()
+	objects := storetest.NewMemory()
 	x := newLargestShard(t, objects, minImageSaves)
 	recovered := x.uploaded(x.uploads, objects)
 	l := x.Layers[1]

@@ -17,7 +17,7 @@ import (
 func (u *Uploader) coverDamage(ctx context.Context, key shardKey, old Current, d shardDamage) error {
 	m := d.manifest
 	damaged := func(l Layer) bool { return slices.Contains(d.layers, l) }
-	if m == nil || key.shard == placement.Metadata || !u.retainsImages() || !slices.ContainsFunc(m.path(m.Hi, true), damaged) {
+	if m == nil || key.shard == placement.Metadata || !slices.ContainsFunc(m.path(m.Hi, true), damaged) {
 		return nil
 	}
 	progress, _ := u.opt.History.Progress(key.branch)

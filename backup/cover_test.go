@@ -15,7 +15,6 @@ func TestImageLayerCoversLostHistory(t *testing.T) {
 	w, objects, dir := threeUploads(t)
 	u, registry := w.uploader(objects, dir)
 	u.opt.Damage = OpenDamageRecord(filepath.Join(t.TempDir(), "proofs"), slog.New(slog.DiscardHandler), func() {})
-	u.opt.RetainImages = func() bool { return true }
 	source := NewSource(objects, registry)
 	source.Damage = u.opt.Damage
 	pinned := w.lsn

@@ -9,6 +9,7 @@ import (
 
 	"everpage/backup/store"
 	"everpage/cluster/placement"
+	"everpage/deploy/test/storetest"
 )
 
 // Cutoff implements cutoffRegistry.
@@ -51,7 +52,7 @@ func TestStoreClockJumps(t *testing.T) {
 	const day = 24 * time.Hour
 	ctx, dir := t.Context(), t.TempDir()
 	w := newWorld(t, 2)
-	objects := &jumping{Store: store.NewMemory()}
+	objects := &jumping{Store: storetest.NewMemory()}
 	must := func(err error) {
 		t.Helper()
 		if err != nil {

@@ -10,6 +10,7 @@ import (
 
 	"everpage/backup/store"
 	"everpage/chunk"
+	"everpage/deploy/test/storetest"
 )
 
 // recoveredNode has only the metadata of a backup, and counts the downloads of the object with the base layer of shard 0.
@@ -17,7 +18,7 @@ type recoveredNode struct {
 	*world
 	objects   store.Store
 	watched   store.Store
-	fault     store.Fault // of requests for that object
+	fault     storetest.Fault // of requests for that object
 	downloads atomic.Int64
 	base      Layer
 	original  []byte
@@ -38,9 +39,9 @@ func newRecoveredNode(t *testing.T) *recoveredNode {
 	original, err := store.ReadAll(t.Context(), n.objects, n.base.Object, 0, -1)
 	n.must(err)
 	n.original = original
-	n.watched = &store.Faulty{Store: n.objects, Decide: func(op, name string) store.Fault {
+	n.watched = &storetest.Faulty{Store: n.objects, Decide: func(op, name string) storetest.Fault {
 		if name != n.base.Object {
-			return store.Fault{}
+			return storetest.Fault{}
 		}
 		if op == "get" {
 			n.downloads.Add(1)
@@ -127,9 +128,9 @@ func TestDamageIsProvenOnce(t *testing.T) {
 
 func TestFailedRequestsProveNothing(t *testing.T) {
 	n := newRecoveredNode(t)
-	faults := []store.Fault{{Truncate: true}}
+	faults := []storetest.Fault{{Truncate: true}}
 	for _, kind := range []error{store.ErrUnavailable, store.ErrThrottled, store.ErrAuth, store.ErrArchived, store.ErrKey} {
-		faults = append(faults, store.Fault{Err: &store.Error{Op: "get", Name: n.base.Object, Kind: kind}})
+		faults = append(faults, storetest.Fault{Err: &store.Error{Op: "get", Name: n.base.Object, Kind: kind}})
 	}
 	for _, n.fault = range faults {
 		if err := n.fillShard(); err == nil || len(n.record.Objects()) > 0 {
@@ -167,7 +168,7 @@ func TestUploadsGoAroundACorruptManifest(t *testing.T) {
 		u, registry := w.uploader(objects, dir) // it has no manifests in memory
 		ref, err := ParseRef(registry.Current(testBranch, 0).Ref)
 		w.must(err)
-		objects.(*store.Memory).Flip(ref.Object, ref.Offset+ref.Length/2)
+		objects.(*storetest.Memory).Flip(ref.Object, ref.Offset+ref.Length/2)
 		if evicted {
 			w.evictAll()
 		}

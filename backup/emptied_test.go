@@ -10,11 +10,12 @@ import (
 
 	"everpage/backup/store"
 	"everpage/deploy/test/s3test"
+	"everpage/deploy/test/storetest"
 )
 
 // Whichever needed object goes first, the advised time is that of its deletion, and not that of routine ones before it.
 func TestAdvisedTimeIsWhenTheDeletionBegan(t *testing.T) {
-	objects := store.NewMemory()
+	objects := storetest.NewMemory()
 	put := func(name string, body []byte) {
 		if err := objects.Put(t.Context(), name, store.Bytes(body)); err != nil {
 			t.Fatal(err)

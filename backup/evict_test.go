@@ -5,10 +5,10 @@ import (
 	"math/rand/v2"
 	"testing"
 
-	"everpage/backup/store"
 	"everpage/chunk"
 	"everpage/cluster/placement"
 	"everpage/deploy/test/randtest"
+	"everpage/deploy/test/storetest"
 	"everpage/wal/pg"
 )
 
@@ -17,7 +17,7 @@ func TestEvictedStoreIsBackedUp(t *testing.T) {
 	seed := randtest.Seed(t)
 	ctx, rng := t.Context(), rand.New(rand.NewPCG(seed, 6))
 	all, some := newWorld(t, seed), newWorld(t, seed)
-	objects, dir := store.NewMemory(), t.TempDir()
+	objects, dir := storetest.NewMemory(), t.TempDir()
 	u, r := some.uploader(objects, dir)
 	u.policy.maxLayers = minMerged + 2
 	src := NewSource(objects, r)

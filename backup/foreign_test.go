@@ -61,9 +61,9 @@ func storeWithOldFiles(t *testing.T, prefix string, names []string) (s *store.Fi
 
 func TestCollectionAndHeartbeatLeaveForeignFiles(t *testing.T) {
 	foreign := slices.Concat(foreignFiles, []string{"wal/15/00000002.history"})
-	own := slices.Concat(ownGarbage, []string{".new/" + rand.Text(), heartbeatPrefix + "a-" + rand.Text()})
+	own := slices.Concat(ownGarbage, []string{".new/" + rand.Text()})
 	s, left := storeWithOldFiles(t, "", slices.Concat(foreign, own))
-	heartbeat := Heartbeat{Owner: ownerOf(s, "a"), Plain: true} // which lists the most
+	heartbeat := Heartbeat{Owner: ownerOf(s, "a")}
 	if err := heartbeat.Beat(t.Context()); err != nil {
 		t.Fatal(err)
 	}

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"everpage/backup/store"
+	"everpage/deploy/test/storetest"
 )
 
 func TestGuardOfUnmountedDirectory(t *testing.T) {
@@ -48,7 +49,7 @@ func TestGuardOfUnmountedDirectory(t *testing.T) {
 }
 
 func TestGuardOfEmptiedBucket(t *testing.T) {
-	ctx, memory := t.Context(), store.NewMemory()
+	ctx, memory := t.Context(), storetest.NewMemory()
 	g := &Guard{Store: memory, Used: func() bool { return true }}
 	if err := errors.Join(memory.Put(ctx, claimName(1), store.Bytes(nil)), g.CheckPresent(ctx), memory.Delete(ctx, claimName(1))); err != nil {
 		t.Fatal(err)
@@ -66,7 +67,7 @@ func (o overwriting) Put(ctx context.Context, name string, body store.Body) erro
 }
 
 func TestGuardExaminesBeforeTheFirstWrite(t *testing.T) {
-	g := &Guard{Store: overwriting{store.NewMemory()}, Used: func() bool { return false }}
+	g := &Guard{Store: overwriting{storetest.NewMemory()}, Used: func() bool { return false }}
 	if err := (&Owner{Store: g, ID: "a"}).Check(t.Context()); !errors.Is(err, store.ErrUnsupported) || !strings.Contains(err.Error(), "If-None-Match") {
 		t.Errorf("the claim: %v", err)
 	}
@@ -104,7 +105,7 @@ func (s *startStamped) SweepUploads(context.Context, string, time.Time) (oldest 
 // TestUploadLongerThanGrace collects during every upload, without any grace.
 func TestUploadLongerThanGrace(t *testing.T) {
 	for _, knows := range []string{"nothing", "its own uploads", "the store's uploads"} {
-		w, objects, dir := newWorld(t, 3), &startStamped{Store: store.NewMemory(), began: map[string]time.Time{}}, t.TempDir()
+		w, objects, dir := newWorld(t, 3), &startStamped{Store: storetest.NewMemory(), began: map[string]time.Time{}}, t.TempDir()
 		w.grow(30)
 		u, registry := w.uploader(objects, dir)
 		c := &Collector{Store: objects, Registry: registry, Branches: func() []uint32 { return []uint32{testBranch} }, Shards: testShards}
@@ -129,7 +130,7 @@ func TestUploadLongerThanGrace(t *testing.T) {
 }
 
 func TestRemoveRootsReadsBackFirst(t *testing.T) {
-	ctx, w, memory, dir := t.Context(), newWorld(t, 3), store.NewMemory(), t.TempDir()
+	ctx, w, memory, dir := t.Context(), newWorld(t, 3), storetest.NewMemory(), t.TempDir()
 	w.grow(30)
 	earlier, _ := w.uploader(memory, dir)
 	if err := earlier.upload(ctx); err != nil {
@@ -140,8 +141,8 @@ func TestRemoveRootsReadsBackFirst(t *testing.T) {
 		t.Fatal(old, err)
 	}
 	damage := true
-	u, _ := w.uploader(&store.Faulty{Store: memory, Decide: func(op, name string) store.Fault {
-		return store.Fault{Flip: damage && op == "get" && strings.HasPrefix(name, rootDir) && name > old[len(old)-1].name()}
+	u, _ := w.uploader(&storetest.Faulty{Store: memory, Decide: func(op, name string) storetest.Fault {
+		return storetest.Fault{Flip: damage && op == "get" && strings.HasPrefix(name, rootDir) && name > old[len(old)-1].name()}
 	}}, dir)
 	for _, damage = range []bool{true, false} {
 		err := u.RemoveRoots(ctx, old)

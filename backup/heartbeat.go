@@ -9,10 +9,8 @@ package backup
 //
 //	heartbeat-index-GENERATION-RANDOM
 //	heartbeat-gGENERATION-NUMBER-CLUSTER-RANDOM
-//	heartbeat-CLUSTER-RANDOM    a plain heartbeat, as of release 0.5
+//	heartbeat-CLUSTER-RANDOM    a plain heartbeat of release 0.5, which is only read
 //	heartbeat-trial-RANDOM      see TryHeartbeat
-//
-// Release 0.5 lists all of these, and so sees a newer owner, too.
 
 import (
 	"context"
@@ -29,13 +27,10 @@ import (
 const (
 	// HeartbeatInterval is the time between two heartbeats. Two of them fall into a HeartbeatWatch.
 	HeartbeatInterval = 7 * time.Second
-	// HeartbeatEvery is the HeartbeatInterval of release 0.5.
-	HeartbeatEvery = 5 * time.Second
-	// HeartbeatWatch is how long an owner must be silent to count as dead. It leaves time for an election. Release 0.5
-	// watches just as long.
+	// HeartbeatWatch is how long an owner must be silent to count as dead. It leaves time for an election.
 	HeartbeatWatch = 15 * time.Second
 
-	heartbeatPrefix = ownerDir + "heartbeat-" // releases before 0.5 ignore it there
+	heartbeatPrefix = ownerDir + "heartbeat-"
 	indexPrefix     = heartbeatPrefix + "index-"
 	trialPrefix     = heartbeatPrefix + "trial-"
 
@@ -55,9 +50,6 @@ var ErrHeartbeatLost = errors.New("the object store has lost this cluster's last
 type Heartbeat struct {
 	Owner *Owner
 	Place string // see Instance.Place
-	// Plain must be set for as long as a node of release 0.5 may lead the cluster. Readers that find a numbered
-	// heartbeat of a cluster do not look for its plain ones.
-	Plain bool
 
 	last   string   // name of the last heartbeat that was written; empty if there is none
 	stored []string // names of the heartbeats and indexes in the store; nil at first and after an error
@@ -73,23 +65,18 @@ func (h *Heartbeat) Beat(ctx context.Context) error {
 	if err := h.Owner.Check(ctx); err != nil {
 		return err
 	}
-	var current []string
-	prefix := heartbeatPrefix
-	if !h.Plain {
-		number := nextHeartbeat(earlier)
-		index, err := h.ensureIndex(ctx, number/generationSize, earlier)
-		if err != nil {
-			return err
-		}
-		current = append(current, index)
-		prefix = fmt.Sprintf("%s%010x-", generationPrefix(number/generationSize), number)
+	number := nextHeartbeat(earlier)
+	index, err := h.ensureIndex(ctx, number/generationSize, earlier)
+	if err != nil {
+		return err
 	}
+	prefix := fmt.Sprintf("%s%010x-", generationPrefix(number/generationSize), number)
 	name := prefix + h.Owner.ID + "-" + rand.Text()
 	if err := h.put(ctx, name); err != nil {
 		return err
 	}
 	h.last = name
-	current = slices.Insert(current, 0, name)
+	current := []string{name, index}
 	for _, old := range earlier {
 		if slices.Contains(current, old) {
 			continue
@@ -159,9 +146,6 @@ func (h *Heartbeat) earlier(ctx context.Context) ([]string, error) {
 	}
 	if h.stored != nil {
 		return h.stored, nil
-	}
-	if h.Plain {
-		return namesWithPrefixes(ctx, h.Owner.Store, heartbeatPrefix)
 	}
 	heartbeats, indexes, err := numberedHeartbeats(ctx, h.Owner.Store)
 	return append(heartbeats, indexes...), err

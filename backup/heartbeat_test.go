@@ -11,12 +11,16 @@ import (
 	"time"
 
 	"everpage/backup/store"
+	"everpage/deploy/test/storetest"
 )
 
 func TestOwnerIsLive(t *testing.T) {
 	beat := func(ctx context.Context, h *Heartbeat) error { return h.Beat(ctx) }
 	plain := func(ctx context.Context, h *Heartbeat) error {
-		return (&Heartbeat{Owner: h.Owner, Plain: true}).Beat(ctx)
+		if err := h.Owner.Check(ctx); err != nil {
+			return err
+		}
+		return h.put(ctx, heartbeatPrefix+"a-"+rand.Text())
 	}
 	plainSuccessor := func(ctx context.Context, h *Heartbeat) error {
 		return h.Owner.Store.Put(ctx, heartbeatPrefix+"b-"+rand.Text(), store.Bytes([]byte("b")))
@@ -46,7 +50,7 @@ func TestOwnerIsLive(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				s := store.NewMemory()
+				s := storetest.NewMemory()
 				h := &Heartbeat{Owner: ownerOf(s, "a")}
 				if err := c.before(t.Context(), h); err != nil {
 					t.Fatal(err)
@@ -68,7 +72,7 @@ func TestOwnerIsLive(t *testing.T) {
 
 func TestHeartbeatNoticesChanges(t *testing.T) {
 	ctx := t.Context()
-	s := store.NewMemory()
+	s := storetest.NewMemory()
 	former := &Heartbeat{Owner: ownerOf(s, "a")}
 	leader := &Heartbeat{Owner: ownerOf(s, "a")}
 	for _, h := range []*Heartbeat{former, former, leader, leader} {
@@ -121,7 +125,7 @@ func TestListingsPassFewDeleteMarkers(t *testing.T) {
 	const generations = 5
 	synctest.Test(t, func(t *testing.T) {
 		ctx := t.Context()
-		s := &markedStore{Store: store.NewMemory()}
+		s := &markedStore{Store: storetest.NewMemory()}
 		var h *Heartbeat
 		for i := range generations * generationSize {
 			if i%700 == 0 { // a new leader

@@ -90,9 +90,6 @@ func (p policy) retainedImages(m *Manifest) (retained []Layer) {
 
 // renewImages uploads the image layers that are due. Without them, restores only read more.
 func (u *Uploader) renewImages(ctx context.Context) (failed error) {
-	if root, _ := u.opt.Root(); root.Format < CompressedRoot { // older releases would take them for garbage
-		return nil
-	}
 	for _, branch := range u.opt.History.Branches() {
 		at := u.opt.Registry.Current(branch, placement.Metadata).LSN // a recovered node reads the layers there
 		if p, ok := u.opt.History.Progress(branch); !ok || at < p.Horizon {
@@ -138,14 +135,9 @@ func (u *Uploader) renewImage(ctx context.Context, key shardKey, at pg.LSN) erro
 	}
 	most := budget + budget/4
 	u.images[key] = 2 * most
-	var older []Layer
-	switch {
-	case !u.retainsImages():
-		older = m.OlderImages
-	case slices.ContainsFunc(m.Layers, u.opt.Damage.has): // an image layer may be all that makes a pinned position readable
+	older := u.policy.retainedImages(m)
+	if slices.ContainsFunc(m.Layers, u.opt.Damage.has) { // an image layer may be all that makes a pinned position readable
 		older = m.Images()
-	default:
-		older = u.policy.retainedImages(m)
 	}
 	image, err := u.uploadImage(ctx, old, m, at, most, older)
 	if errors.Is(err, errTooLarge) {
@@ -157,9 +149,6 @@ func (u *Uploader) renewImage(ctx context.Context, key shardKey, at pg.LSN) erro
 	u.images[key] = image.Length
 	return nil
 }
-
-// retainsImages reports whether a manifest may have more than one image layer.
-func (u *Uploader) retainsImages() bool { return u.opt.RetainImages != nil && u.opt.RetainImages() }
 
 // uploadImage adds an image layer of at most so many bytes to a manifest, of whose other ones only the given stay.
 func (u *Uploader) uploadImage(ctx context.Context, old Current, m *Manifest, at pg.LSN, most int64, older []Layer) (Layer, error) {

@@ -11,12 +11,13 @@ import (
 	"everpage/chunk"
 	"everpage/cluster/placement"
 	"everpage/deploy/test/randtest"
+	"everpage/deploy/test/storetest"
 	"everpage/wal/pg"
 )
 
 // Image layers bound what a read of the newest pages takes. Pages are the same through them: also where deltas were merged across one, and when it is lost.
 func TestImageLayers(t *testing.T) {
-	w, objects, dir := newWorld(t, randtest.Seed(t)), store.NewMemory(), t.TempDir()
+	w, objects, dir := newWorld(t, randtest.Seed(t)), storetest.NewMemory(), t.TempDir()
 	u, registry := w.uploader(objects, dir)
 	const most = minMerged + 1
 	u.policy.maxLayers, u.policy.imageShare = most, 1
@@ -93,7 +94,7 @@ func TestImageLayers(t *testing.T) {
 // collection, may be lost, and expire with the history.
 func TestOlderImageLayers(t *testing.T) {
 	const uploads = 60
-	w, objects, dir := newWorld(t, randtest.Seed(t)), store.NewMemory(), t.TempDir()
+	w, objects, dir := newWorld(t, randtest.Seed(t)), storetest.NewMemory(), t.TempDir()
 	w.s, w.keys = openStoreOf(t, worldBlocks), w.keys[:worldBlocks] // one chunk, whose first page never changes
 	u, registry := w.uploader(objects, dir)
 	u.policy.maxLayers, u.policy.imageSaves, u.policy.imageSpacing = minMerged+1, 1, 1
@@ -149,7 +150,7 @@ func TestOlderImageLayers(t *testing.T) {
 
 // A fill of recent history needs no layer below the newest image layer, or below the previous one if that is lost.
 func TestFillSkipsOldLayers(t *testing.T) {
-	w, objects := newWorld(t, randtest.Seed(t)), store.NewMemory()
+	w, objects := newWorld(t, randtest.Seed(t)), storetest.NewMemory()
 	w.s, w.keys = openStoreOf(t, worldBlocks), w.keys[:worldBlocks]
 	u, registry := w.uploader(objects, t.TempDir())
 	u.policy.imageSaves, u.policy.imageSpacing, u.policy.imageShare = 1, 1, 1

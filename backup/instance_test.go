@@ -8,7 +8,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"everpage/backup/store"
+	"everpage/deploy/test/storetest"
 )
 
 func TestInstance(t *testing.T) {
@@ -16,7 +16,6 @@ func TestInstance(t *testing.T) {
 	for _, c := range []struct {
 		name        string
 		node, place string // of the heartbeats
-		plain       bool
 		beats       int    // after the instance has started
 		failing     string // the operation that fails for a minute, starting a second later
 		want        error
@@ -27,7 +26,6 @@ func TestInstance(t *testing.T) {
 		{name: "reboot", node: "n1", place: "there", waits: true},
 		{name: "heartbeat in flight", node: "n1", place: "there", beats: 1, waits: true},
 		{name: "copy", node: "n1", place: "there", beats: forever, want: ErrSecondInstance, waits: true},
-		{name: "copy of release 0.5", node: "n1", plain: true, beats: forever, want: ErrSecondInstance, waits: true},
 		{name: "copy and a full store", node: "n1", place: "there", beats: forever, failing: "put", want: ErrSecondInstance, waits: true},
 		{name: "copy and an outage", node: "n1", place: "there", beats: forever, failing: "list", want: ErrSecondInstance, waits: true},
 		{name: "reboot and a full store", node: "n1", place: "there", failing: "put", waits: true},
@@ -35,13 +33,13 @@ func TestInstance(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				ctx, began := t.Context(), time.Now()
-				s := &store.Faulty{Store: store.NewMemory(), Decide: func(operation, _ string) store.Fault {
+				s := &storetest.Faulty{Store: storetest.NewMemory(), Decide: func(operation, _ string) storetest.Fault {
 					if age := time.Since(began); operation == c.failing && age > time.Second && age < time.Minute {
-						return store.Fault{Err: store.ErrInjected}
+						return storetest.Fault{Err: storetest.ErrInjected}
 					}
-					return store.Fault{}
+					return storetest.Fault{}
 				}}
-				h := &Heartbeat{Owner: ownerOf(s, "a"), Place: c.place, Plain: c.plain}
+				h := &Heartbeat{Owner: ownerOf(s, "a"), Place: c.place}
 				h.Owner.Name = c.node
 				if err := h.Beat(ctx); err != nil {
 					t.Fatal(err)
@@ -74,11 +72,11 @@ func TestSecondInstanceWhileSpaceReturns(t *testing.T) {
 	for fullFor := time.Second / 2; fullFor < 2*HeartbeatWatch; fullFor += time.Second {
 		synctest.Test(t, func(t *testing.T) {
 			ctx, began := t.Context(), time.Now()
-			s := &store.Faulty{Store: store.NewMemory(), Decide: func(operation, _ string) store.Fault {
+			s := &storetest.Faulty{Store: storetest.NewMemory(), Decide: func(operation, _ string) storetest.Fault {
 				if age := time.Since(began); operation == "put" && age > 0 && age < fullFor {
-					return store.Fault{Err: store.ErrInjected}
+					return storetest.Fault{Err: storetest.ErrInjected}
 				}
-				return store.Fault{}
+				return storetest.Fault{}
 			}}
 			original := &Heartbeat{Owner: ownerOf(s, "a"), Place: "there"}
 			if err := original.Beat(ctx); err != nil {
@@ -95,7 +93,7 @@ func TestSecondInstanceWhileSpaceReturns(t *testing.T) {
 			time.Sleep(HeartbeatInterval / 2)
 			second := &Instance{Owner: ownerOf(s, "a"), Place: "here", Log: slog.New(slog.DiscardHandler)}
 			err := second.AdmitWrite(ctx)
-			for errors.Is(err, store.ErrInjected) {
+			for errors.Is(err, storetest.ErrInjected) {
 				time.Sleep(time.Second)
 				err = second.AdmitWrite(ctx)
 			}

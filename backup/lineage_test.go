@@ -5,10 +5,10 @@ import (
 	"errors"
 	"testing"
 
-	"everpage/backup/store"
 	"everpage/chunk"
 	"everpage/cluster/placement"
 	"everpage/deploy/test/randtest"
+	"everpage/deploy/test/storetest"
 	"everpage/redo"
 	"everpage/wal"
 	"everpage/wal/pg"
@@ -16,7 +16,7 @@ import (
 
 // A node that leads and has not got a branch yet says of it what the cluster knows, and takes nothing of it for garbage.
 func TestLeaderWithoutABranch(t *testing.T) {
-	w, objects, dir := newWorld(t, randtest.Seed(t)), store.NewMemory(), t.TempDir()
+	w, objects, dir := newWorld(t, randtest.Seed(t)), storetest.NewMemory(), t.TempDir()
 	w.grow(300)
 	u, r := w.uploader(objects, dir)
 	if err := u.upload(t.Context()); err != nil {
@@ -46,7 +46,7 @@ func TestLeaderWithoutABranch(t *testing.T) {
 
 // What forked off and is not whole in the newest root is made anew out of WAL from the fork on, however far what it forked off goes.
 func TestWALOfABranchThatIsNotWholeStays(t *testing.T) {
-	w, objects, dir := newWorld(t, randtest.Seed(t)), store.NewMemory(), t.TempDir()
+	w, objects, dir := newWorld(t, randtest.Seed(t)), storetest.NewMemory(), t.TempDir()
 	w.grow(300)
 	u, r := w.uploader(objects, dir)
 	fork := w.lsn - 100
@@ -74,7 +74,7 @@ func TestWALOfABranchThatIsNotWholeStays(t *testing.T) {
 
 // Pages of a database that was copied are read out of the store also where what they were copied from lies below where the layers begin.
 func TestCopiedDatabaseOutOfTheStore(t *testing.T) {
-	w, objects, dir := newWorld(t, randtest.Seed(t)), store.NewMemory(), t.TempDir()
+	w, objects, dir := newWorld(t, randtest.Seed(t)), storetest.NewMemory(), t.TempDir()
 	w.grow(300)
 	wr, err := w.s.Writer(testBranch)
 	if err != nil {
@@ -118,7 +118,7 @@ func TestCopiedDatabaseOutOfTheStore(t *testing.T) {
 
 // A branch that gets nothing new, as one that main left, shrinks in the store with its horizon all the same, once.
 func TestLayersOfABranchThatEndedGo(t *testing.T) {
-	w, objects, dir := newWorld(t, randtest.Seed(t)), store.NewMemory(), t.TempDir()
+	w, objects, dir := newWorld(t, randtest.Seed(t)), storetest.NewMemory(), t.TempDir()
 	w.grow(100)
 	u, r := w.uploader(objects, dir)
 	plain := u.opt.Root

@@ -4,9 +4,9 @@ import (
 	"slices"
 	"testing"
 
-	"everpage/backup/store"
 	"everpage/chunk"
 	"everpage/deploy/test/randtest"
+	"everpage/deploy/test/storetest"
 	"everpage/wal/pg"
 )
 
@@ -14,7 +14,7 @@ import (
 // layer of one table costs two.
 func TestRequestsForAPage(t *testing.T) {
 	const blocks, uploads, samples = 2000, 8, 40
-	w, objects := newWorld(t, randtest.Seed(t)), store.NewMemory()
+	w, objects := newWorld(t, randtest.Seed(t)), storetest.NewMemory()
 	fork := w.keys[0].RelFork
 	w.s, w.keys = openStoreOf(t, blocks), nil
 	for block := range pg.BlockNumber(blocks) {
@@ -69,7 +69,7 @@ func TestRequestsForAPage(t *testing.T) {
 // has not changed costs more: two requests for each layer, to open it.
 func TestRequestsDoNotGrowWithHistory(t *testing.T) {
 	const blocks, short, long = 2 * scanPages, 2, 20
-	w, objects := newWorld(t, 1), store.NewMemory()
+	w, objects := newWorld(t, 1), storetest.NewMemory()
 	fork := w.keys[0].RelFork
 	w.s, w.keys = openStoreOf(t, blocks), nil
 	for block := range pg.BlockNumber(blocks) {

@@ -14,6 +14,7 @@ import (
 	"everpage/chunk"
 	"everpage/cluster/placement"
 	"everpage/deploy/test/randtest"
+	"everpage/deploy/test/storetest"
 	"everpage/wal/pg"
 )
 
@@ -71,7 +72,7 @@ func (w *world) layerBytes(objects store.Store, dir string) (n int64) {
 // The bucket shrinks with the horizon, with the end of a pin and with a dropped relation, although the node has no page.
 func TestBucketShrinksWithoutLocalPages(t *testing.T) {
 	seed := randtest.Seed(t)
-	all, w, objects, dir := newWorld(t, seed), newWorld(t, seed), store.NewMemory(), t.TempDir()
+	all, w, objects, dir := newWorld(t, seed), newWorld(t, seed), storetest.NewMemory(), t.TempDir()
 	u, r := w.uploader(objects, dir)
 	for range 10 {
 		all.grow(600)
@@ -139,7 +140,7 @@ func TestMergeMeetsDamage(t *testing.T) {
 		{name: "evicted_and_expired", evicted: true, expired: true},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			w, objects, dir := newWorld(t, 1), store.NewMemory(), t.TempDir()
+			w, objects, dir := newWorld(t, 1), storetest.NewMemory(), t.TempDir()
 			u, _ := w.uploader(objects, dir)
 			var log bytes.Buffer
 			u.opt.Log, u.opt.PackBytes = slog.New(slog.NewTextHandler(&log, nil)), 1 // each layer has an object of its own
@@ -186,7 +187,7 @@ func TestMergeMeetsDamage(t *testing.T) {
 // completes the merge.
 func TestMergeFaults_Slow(t *testing.T) {
 	seed := randtest.Seed(t)
-	all, w, before, registry := newWorld(t, seed), newWorld(t, seed), store.NewMemory(), t.TempDir()
+	all, w, before, registry := newWorld(t, seed), newWorld(t, seed), storetest.NewMemory(), t.TempDir()
 	u, _ := w.uploader(before, registry)
 	for _, records := range []int{len(w.keys), 600, 600} {
 		all.grow(records)
@@ -196,14 +197,14 @@ func TestMergeFaults_Slow(t *testing.T) {
 	all.expire(all.lsn)
 	w.expire(w.lsn)
 	randtest.EachCall(t, func(at int) bool {
-		objects, dir := store.NewMemory(), t.TempDir()
+		objects, dir := storetest.NewMemory(), t.TempDir()
 		w.must(os.CopyFS(dir, os.DirFS(registry)), before.List(t.Context(), "", func(i store.Info) error {
 			b, err := store.ReadAll(t.Context(), before, i.Name, 0, i.Size)
 			return errors.Join(err, objects.Put(t.Context(), i.Name, store.Bytes(b)))
 		}))
 		var calls atomic.Int64
-		u, _ := w.uploader(&store.Faulty{Store: objects, Decide: func(string, string) (f store.Fault) {
-			down := &store.Error{Kind: store.ErrUnavailable, Err: store.ErrInjected}
+		u, _ := w.uploader(&storetest.Faulty{Store: objects, Decide: func(string, string) (f storetest.Fault) {
+			down := &store.Error{Kind: store.ErrUnavailable, Err: storetest.ErrInjected}
 			switch n := int(calls.Add(1)) - 1; {
 			case n == at && at%2 == 0:
 				f.Flip = true
@@ -242,7 +243,7 @@ func (d deputy) Mine(branch uint32) []placement.Shard {
 
 func TestDeputyMerges(t *testing.T) {
 	w := newWorld(t, randtest.Seed(t))
-	u, r := w.uploader(store.NewMemory(), t.TempDir())
+	u, r := w.uploader(storetest.NewMemory(), t.TempDir())
 	u.opt.Registry, u.policy.maxLayers = deputy{r, w}, minMerged
 	w.uploads(u, minMerged+1, len(w.keys))
 	for _, m := range w.manifests(u) {
@@ -254,7 +255,7 @@ func TestDeputyMerges(t *testing.T) {
 
 // A base layer that does not fit into the disk budget is not written.
 func TestBaseTooLargeForTheDisk(t *testing.T) {
-	w, objects := newWorld(t, randtest.Seed(t)), store.NewMemory()
+	w, objects := newWorld(t, randtest.Seed(t)), storetest.NewMemory()
 	u, _ := w.uploader(objects, t.TempDir())
 	w.uploads(u, 4, 600)
 	var log bytes.Buffer
@@ -268,7 +269,7 @@ func TestBaseTooLargeForTheDisk(t *testing.T) {
 
 // A base layer keeps the pages at a fork that only the cluster knows of yet.
 func TestMergeKeepsForksOfAbsentBranches(t *testing.T) {
-	w, objects := newWorld(t, randtest.Seed(t)), store.NewMemory()
+	w, objects := newWorld(t, randtest.Seed(t)), storetest.NewMemory()
 	u, r := w.uploader(objects, t.TempDir())
 	w.uploads(u, 10, 600)
 	fork, plain := w.lsns[1], u.opt.Root

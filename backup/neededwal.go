@@ -47,7 +47,7 @@ func (inv *Inventory) expiredWAL(ctx context.Context, s store.Store, w WAL, befo
 	for _, recent := range inv.recent {
 		needs = append(needs, recent.neededWAL(w))
 	}
-	return archive.BeforeOnTimeline(ctx, s, w.ID, func(tli pg.TimelineID) pg.LSN {
+	return archive.Before(ctx, s, w.ID, func(tli pg.TimelineID) pg.LSN {
 		from := kept
 		for _, needed := range needs {
 			from = min(from, needed(tli))

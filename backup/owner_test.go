@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"everpage/backup/store"
+	"everpage/deploy/test/storetest"
 )
 
 func ownerOf(s store.Store, id string, former ...string) *Owner {
@@ -16,7 +17,7 @@ func ownerOf(s store.Store, id string, former ...string) *Owner {
 // TestOneClusterOwnsAStore: a store is whose claim is the newest, and a cluster that was followed by another one knows it from its next step on.
 func TestOneClusterOwnsAStore(t *testing.T) {
 	ctx := t.Context()
-	s := store.Count(store.NewMemory())
+	s := store.Count(storetest.NewMemory())
 	a, sameCluster := ownerOf(s, "a"), ownerOf(s, "a")
 	for _, o := range []*Owner{a, sameCluster, a} {
 		if err := o.Check(ctx); err != nil {
@@ -58,9 +59,9 @@ func TestOneClusterOwnsAStore(t *testing.T) {
 
 // TestClaimsAreMadeOnce: two nodes claim at once, and answers are lost.
 func TestClaimsAreMadeOnce(t *testing.T) {
-	m := store.NewMemory()
+	m := storetest.NewMemory()
 	lost := false
-	s := &store.Faulty{Store: m, Decide: func(op, _ string) (f store.Fault) {
+	s := &storetest.Faulty{Store: m, Decide: func(op, _ string) (f storetest.Fault) {
 		if op == "put" && !lost {
 			lost = true
 			f.After = store.ErrUnavailable

@@ -5,10 +5,10 @@ import (
 	"math/rand/v2"
 	"testing"
 
-	"everpage/backup/store"
 	"everpage/chunk"
 	"everpage/cluster/placement"
 	"everpage/deploy/test/randtest"
+	"everpage/deploy/test/storetest"
 	"everpage/wal/pg"
 )
 
@@ -54,7 +54,7 @@ func (w *world) growUnevenly(busy placement.Shard) {
 func TestQuietShardsKeepNoDeadBytes(t *testing.T) {
 	seed := randtest.Seed(t)
 	ctx, rng := t.Context(), rand.New(rand.NewPCG(seed, 7))
-	w, objects, dir := newWorld(t, seed), store.NewMemory(), t.TempDir()
+	w, objects, dir := newWorld(t, seed), storetest.NewMemory(), t.TempDir()
 	w.grow(120)
 	busy := w.s.Shard(w.keys[rng.IntN(len(w.keys))])
 	u, r := w.uploader(objects, dir)

@@ -6,16 +6,16 @@ import (
 	"log/slog"
 	"testing"
 
-	"everpage/backup/store"
 	"everpage/chunk"
 	"everpage/cluster/placement"
 	"everpage/deploy/test/randtest"
+	"everpage/deploy/test/storetest"
 	"everpage/wal/pg"
 )
 
 // New base layers keep a pin for as long as the page store does. Evicted chunks are read there, and come back with it.
 func TestPinsInTheStore(t *testing.T) {
-	ctx, w, objects := t.Context(), newWorld(t, randtest.Seed(t)), store.NewMemory()
+	ctx, w, objects := t.Context(), newWorld(t, randtest.Seed(t)), storetest.NewMemory()
 	must := func(err error) {
 		t.Helper()
 		if err != nil {

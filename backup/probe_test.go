@@ -6,11 +6,12 @@ import (
 	"testing"
 
 	"everpage/backup/store"
+	"everpage/deploy/test/storetest"
 )
 
 // TestProbe: a probe leaves nothing; what one leaves whose way was cut in the middle is garbage.
 func TestProbe(t *testing.T) {
-	w, objects, dir := newWorld(t, 3), store.NewMemory(), t.TempDir()
+	w, objects, dir := newWorld(t, 3), storetest.NewMemory(), t.TempDir()
 	w.grow(30)
 	u, _ := w.uploader(objects, dir)
 	if err := u.upload(t.Context()); err != nil {
@@ -27,9 +28,9 @@ func TestProbe(t *testing.T) {
 		t.Errorf("%v; %v", err, names())
 	}
 	var denied string
-	faulty := &store.Faulty{Store: objects, Decide: func(op, _ string) (f store.Fault) {
+	faulty := &storetest.Faulty{Store: objects, Decide: func(op, _ string) (f storetest.Fault) {
 		if op == denied {
-			f.Err = &store.Error{Op: op, Kind: store.ErrAuth, Err: store.ErrInjected}
+			f.Err = &store.Error{Op: op, Kind: store.ErrAuth, Err: storetest.ErrInjected}
 		}
 		return f
 	}}

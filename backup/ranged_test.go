@@ -12,6 +12,7 @@ import (
 
 	"everpage/backup/store"
 	"everpage/deploy/test/randtest"
+	"everpage/deploy/test/storetest"
 	"everpage/wal/pg"
 )
 
@@ -41,7 +42,7 @@ func TestReadAhead(t *testing.T) {
 	for i := range object {
 		object[i] = byte(rng.Uint32())
 	}
-	objects := store.NewMemory()
+	objects := storetest.NewMemory()
 	if err := objects.Put(t.Context(), "object", store.Bytes(object)); err != nil {
 		t.Fatal(err)
 	}
@@ -103,7 +104,7 @@ func TestReadAhead(t *testing.T) {
 func TestFillingYields(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const size, block = 2 * maxExtents, 32 << 10
-		s := NewSource(store.NewMemory(), nil)
+		s := NewSource(storetest.NewMemory(), nil)
 		if err := s.store.Put(t.Context(), "object", store.Bytes(make([]byte, size))); err != nil {
 			t.Fatal(err)
 		}

@@ -6,9 +6,9 @@ import (
 	"slices"
 	"testing"
 
-	"everpage/backup/store"
 	"everpage/chunk"
 	"everpage/cluster/placement"
+	"everpage/deploy/test/storetest"
 )
 
 // rebalancing is a registry whose shards change their replicas during uploads. Only the goroutine of Run uses it.
@@ -57,7 +57,7 @@ func uploadNow(t *testing.T, u *Uploader) error {
 
 func TestNowOutlastsARebalancing(t *testing.T) {
 	const changes = 3 * maxOvertaken
-	w, objects := newWorld(t, 1), store.NewMemory()
+	w, objects := newWorld(t, 1), storetest.NewMemory()
 	w.grow(60)
 	asked := w.lsn
 	u, local := w.uploader(objects, t.TempDir())
@@ -95,7 +95,7 @@ func TestNowLeavesAMovedShardToItsNewNode(t *testing.T) {
 	const moved = 1
 	w := newWorld(t, 1)
 	w.grow(60)
-	u, local := w.uploader(store.NewMemory(), t.TempDir())
+	u, local := w.uploader(storetest.NewMemory(), t.TempDir())
 	registry := newRebalancing(local, nil)
 	u.opt.Registry = registry
 	u.opt.History = losingShard{w.s, registry, moved}

@@ -5,10 +5,10 @@ import (
 	"math/rand/v2"
 	"testing"
 
-	"everpage/backup/store"
 	"everpage/chunk"
 	"everpage/cluster/placement"
 	"everpage/deploy/test/randtest"
+	"everpage/deploy/test/storetest"
 	"everpage/wal/pg"
 )
 
@@ -18,7 +18,7 @@ func TestTrimmedStoreIsBackedUp(t *testing.T) {
 	seed := randtest.Seed(t)
 	ctx, rng := t.Context(), rand.New(rand.NewPCG(seed, 7))
 	all, some := newWorld(t, seed), newWorld(t, seed)
-	objects := store.NewMemory()
+	objects := storetest.NewMemory()
 	u, r := some.uploader(objects, t.TempDir())
 	u.policy.maxLayers, u.policy.imageSaves, u.policy.imageShare = minMerged+2, 1, 1
 	src := NewSource(objects, r)

@@ -9,12 +9,13 @@ import (
 
 	"everpage/backup/store"
 	"everpage/deploy/test/randtest"
+	"everpage/deploy/test/storetest"
 	"everpage/wal/pg"
 )
 
 // TestRecoveryFaults lets each call of a recovery fail in each way: all ends in an error that trying again mends, or in what was there, never in anything else.
 func TestRecoveryFaults(t *testing.T) {
-	w, objects, dir := newWorld(t, 9), store.NewMemory(), t.TempDir()
+	w, objects, dir := newWorld(t, 9), storetest.NewMemory(), t.TempDir()
 	w.grow(60)
 	for range 3 {
 		u, _ := w.uploader(objects, dir)
@@ -23,8 +24,8 @@ func TestRecoveryFaults(t *testing.T) {
 		}
 		w.grow(40)
 	}
-	for name, fault := range map[string]store.Fault{
-		"refused": {Err: &store.Error{Kind: store.ErrThrottled, Err: store.ErrInjected}},
+	for name, fault := range map[string]storetest.Fault{
+		"refused": {Err: &store.Error{Kind: store.ErrThrottled, Err: storetest.ErrInjected}},
 		"cut":     {Truncate: true},
 		"flipped": {Flip: true},
 	} {
@@ -47,11 +48,11 @@ func again(t *testing.T, at int, fn func() error) {
 	t.Fatalf("fault at call %d: it does not end", at)
 }
 
-func recoveryFault(t *testing.T, w *world, objects store.Store, fault store.Fault, at int) (reached bool) {
+func recoveryFault(t *testing.T, w *world, objects store.Store, fault storetest.Fault, at int) (reached bool) {
 	ctx := t.Context()
 	var mu sync.Mutex // several layers are asked at once
 	calls := 0
-	faulty := &store.Faulty{Store: objects, Decide: func(string, string) store.Fault {
+	faulty := &storetest.Faulty{Store: objects, Decide: func(string, string) storetest.Fault {
 		mu.Lock()
 		defer mu.Unlock()
 		calls++
@@ -59,7 +60,7 @@ func recoveryFault(t *testing.T, w *world, objects store.Store, fault store.Faul
 			reached = true
 			return fault
 		}
-		return store.Fault{}
+		return storetest.Fault{}
 	}}
 	var root *Root
 	again(t, at, func() (err error) { root, err = ReadRoot(ctx, faulty); return err })

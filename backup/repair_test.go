@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"everpage/backup/store"
+	"everpage/deploy/test/storetest"
 )
 
 // spoilers damage the contents of an object. A nil result deletes it.
@@ -36,7 +37,7 @@ func spoilObject(t *testing.T, s store.Store, name, how string) {
 
 // threeUploads returns a history whose shards have a base layer and two deltas, and the directory of its registry.
 func threeUploads(t *testing.T) (_ *world, _ store.Store, dir string) {
-	w, objects, dir := newWorld(t, 3), store.NewMemory(), t.TempDir()
+	w, objects, dir := newWorld(t, 3), storetest.NewMemory(), t.TempDir()
 	u, _ := w.uploader(objects, dir)
 	for range 3 {
 		w.grow(60)

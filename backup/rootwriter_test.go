@@ -3,7 +3,7 @@ package backup
 import (
 	"testing"
 
-	"everpage/backup/store"
+	"everpage/deploy/test/storetest"
 )
 
 func TestWriterOfManyRootsNoticesOthers(t *testing.T) {
@@ -17,7 +17,7 @@ func TestWriterOfManyRootsNoticesOthers(t *testing.T) {
 			return other.write(ctx, Root{})
 		},
 	} {
-		w := rootWriter{store: store.NewMemory(), epoch: 1}
+		w := rootWriter{store: storetest.NewMemory(), epoch: 1}
 		for range rootsPerCheck {
 			if err := w.write(ctx, Root{}); err != nil {
 				t.Fatal(err)

@@ -9,6 +9,7 @@ import (
 	"everpage/backup/store"
 	"everpage/cluster/placement"
 	"everpage/deploy/test/randtest"
+	"everpage/deploy/test/storetest"
 	"everpage/wal/pg"
 )
 
@@ -115,14 +116,14 @@ func TestSalvageFallsBackToAnOlderBackup(t *testing.T) {
 func TestSalvageTakesNoFailedRequestForDamage(t *testing.T) {
 	_, objects, _ := threeUploads(t)
 	root := mainRoot(t, objects)
-	for _, fault := range []store.Fault{{Err: &store.Error{Kind: store.ErrThrottled, Err: store.ErrInjected}}, {Truncate: true}, {Flip: true}} {
+	for _, fault := range []storetest.Fault{{Err: &store.Error{Kind: store.ErrThrottled, Err: storetest.ErrInjected}}, {Truncate: true}, {Flip: true}} {
 		randtest.EachCall(t, func(at int) bool {
 			var calls atomic.Int64
-			s := newSalvage(t, &store.Faulty{Store: objects, Decide: func(string, string) store.Fault {
+			s := newSalvage(t, &storetest.Faulty{Store: objects, Decide: func(string, string) storetest.Fault {
 				if calls.Add(1)-1 == int64(at) {
 					return fault
 				}
-				return store.Fault{}
+				return storetest.Fault{}
 			}})
 			got, err := s.Run(t.Context(), root)
 			if len(s.Damaged) > 0 || (err == nil && !reflect.DeepEqual(got, root)) {

@@ -11,13 +11,14 @@ import (
 
 	"everpage/backup/store"
 	"everpage/deploy/test/randtest"
+	"everpage/deploy/test/storetest"
 	"everpage/wal/pg"
 )
 
 // Long scans of layers give the pages of the store that they came from, at each LSN. Layers without versions are not read.
 func TestLongScans(t *testing.T) {
 	const blocks = 4 * scanPages
-	w, objects := newWorld(t, randtest.Seed(t)), store.NewMemory()
+	w, objects := newWorld(t, randtest.Seed(t)), storetest.NewMemory()
 	fork := w.keys[0].RelFork
 	w.s, w.keys = openStoreOf(t, blocks), nil
 	for block := range pg.BlockNumber(blocks) {
@@ -61,7 +62,7 @@ func TestLongScans(t *testing.T) {
 func TestScansDoNotWait(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const size, block = 8 * minWindow, minWindow / 8
-		r := &ranged{store: store.NewMemory(), extents: newExtents(), name: "object", size: size, lead: minWindow}
+		r := &ranged{store: storetest.NewMemory(), extents: newExtents(), name: "object", size: size, lead: minWindow}
 		if err := r.store.Put(t.Context(), r.name, store.Bytes(make([]byte, size))); err != nil {
 			t.Fatal(err)
 		}
@@ -81,7 +82,7 @@ func TestScansDoNotWait(t *testing.T) {
 // However many scans read however many layers side by side, each byte comes about once.
 func TestScansShareTheExtents(t *testing.T) {
 	const layers, size, block = 12, 4 << 20, 32 << 10
-	objects := store.NewMemory()
+	objects := storetest.NewMemory()
 	if err := objects.Put(t.Context(), "object", store.Bytes(make([]byte, 2*size))); err != nil {
 		t.Fatal(err)
 	}

@@ -5,8 +5,8 @@ import (
 	"testing/synctest"
 	"time"
 
-	"everpage/backup/store"
 	"everpage/cluster/placement"
+	"everpage/deploy/test/storetest"
 	"everpage/wal/pg"
 )
 
@@ -35,7 +35,7 @@ func TestAwaitArchive(t *testing.T) {
 func TestUploadWhileArchiverRestarts(t *testing.T) {
 	w := newWorld(t, 1)
 	w.grow(100)
-	u, r := w.uploader(store.NewMemory(), t.TempDir())
+	u, r := w.uploader(storetest.NewMemory(), t.TempDir())
 	end := w.lsn
 	u.opt.Archived = func(uint32) (at pg.LSN) {
 		at, end = end, 0

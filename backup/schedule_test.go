@@ -4,15 +4,15 @@ import (
 	"testing"
 	"time"
 
-	"everpage/backup/store"
 	"everpage/cluster/placement"
 	"everpage/deploy/test/randtest"
+	"everpage/deploy/test/storetest"
 	"everpage/wal/pg"
 )
 
 // Pages wait for their time or their bytes. The metadata, the root and expired history do not wait for pages.
 func TestSchedule(t *testing.T) {
-	w, objects := newWorld(t, randtest.Seed(t)), store.NewMemory()
+	w, objects := newWorld(t, randtest.Seed(t)), storetest.NewMemory()
 	u, r := w.uploader(objects, t.TempDir())
 	archived, timeline, plain := pg.LSN(0), pg.TimelineID(2), u.opt.Root
 	u.opt.Every, u.opt.Bytes, u.opt.Archived = time.Hour, 200_000, func(uint32) pg.LSN { return archived }

@@ -13,6 +13,7 @@ import (
 	"everpage/backup/archive"
 	"everpage/backup/store"
 	"everpage/cluster/placement"
+	"everpage/deploy/test/storetest"
 	"everpage/wal"
 	"everpage/wal/pg"
 	"everpage/wal/waltest"
@@ -51,7 +52,7 @@ func listed(t *testing.T, s store.Store, prefix string) (list []store.Info) {
 // TestScrubAfterFailover: the old primary wrote on beyond the switch, further than the new one has come by now.
 func TestScrubAfterFailover(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		objects := store.NewMemory()
+		objects := storetest.NewMemory()
 		record := func(b *waltest.Builder, n int) {
 			for range n {
 				b.AddRecord(wal.RmXLOG, 0x20, 0, nil, make([]byte, 300))
@@ -113,7 +114,7 @@ func TestScrubAfterFailover(t *testing.T) {
 
 // TestDamagedRootIsFound: recovery passes over a damaged root for the one before, so that nothing but verify tells of it.
 func TestDamagedRootIsFound(t *testing.T) {
-	w, objects, dir := newWorld(t, 4), store.NewMemory(), t.TempDir()
+	w, objects, dir := newWorld(t, 4), storetest.NewMemory(), t.TempDir()
 	w.grow(60)
 	for range 3 {
 		u, _ := w.uploader(objects, dir)
@@ -139,7 +140,7 @@ func TestDamagedRootIsFound(t *testing.T) {
 
 // TestScrubReadsWhatTheRootNeeds: until a root is replaced, recovery begins with its manifests, though there are newer ones.
 func TestScrubReadsWhatTheRootNeeds(t *testing.T) {
-	w, objects, dir := newWorld(t, 5), store.NewMemory(), t.TempDir()
+	w, objects, dir := newWorld(t, 5), storetest.NewMemory(), t.TempDir()
 	u, r := w.uploader(objects, dir)
 	for range 5 {
 		w.grow(60)
@@ -210,7 +211,7 @@ func (h *hooked) Get(ctx context.Context, name string, offset, length int64) (io
 
 // TestScrubWhileLayersAreReplaced: a walk takes hours, in which shards get new bases and gc takes the old ones away.
 func TestScrubWhileLayersAreReplaced(t *testing.T) {
-	w, objects, dir := newWorld(t, 6), store.NewMemory(), t.TempDir()
+	w, objects, dir := newWorld(t, 6), storetest.NewMemory(), t.TempDir()
 	u, r := w.uploader(objects, dir)
 	for range 5 {
 		w.grow(60)
@@ -254,7 +255,7 @@ func TestScrubWhileLayersAreReplaced(t *testing.T) {
 
 // TestScrubBesideAnUpload: the shards' manifests are read one after the other, and new ones come meanwhile.
 func TestScrubBesideAnUpload(t *testing.T) {
-	w, objects, dir := newWorld(t, 7), store.NewMemory(), t.TempDir()
+	w, objects, dir := newWorld(t, 7), storetest.NewMemory(), t.TempDir()
 	u, r := w.uploader(objects, dir)
 	grow := func() {
 		w.grow(60)
@@ -273,11 +274,11 @@ func TestScrubBesideAnUpload(t *testing.T) {
 // In a versioned bucket, a listing that includes the heartbeats has to pass millions of delete markers.
 func TestScrubLeavesOutHeartbeatsAndMarks(t *testing.T) {
 	objects, _ := storeWithOldFiles(t, "", []string{"mark/" + strings.Repeat("A", 26), "layers/notes"})
-	watched := &store.Faulty{Store: objects, Decide: func(operation, prefix string) store.Fault {
+	watched := &storetest.Faulty{Store: objects, Decide: func(operation, prefix string) storetest.Fault {
 		if operation == "list" && strings.HasPrefix(heartbeatPrefix, prefix) {
 			t.Errorf("the listing of %q includes the heartbeats", prefix)
 		}
-		return store.Fault{}
+		return storetest.Fault{}
 	}}
 	var notes []string
 	scrub := Scrub{

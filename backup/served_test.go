@@ -14,6 +14,7 @@ import (
 	"everpage/chunk"
 	"everpage/cluster/placement"
 	"everpage/deploy/test/randtest"
+	"everpage/deploy/test/storetest"
 	"everpage/wal/pg"
 )
 
@@ -47,7 +48,7 @@ func TestLaggingNodeUploadsNoExpiredHistory(t *testing.T) {
 
 func TestServedIncludesThePinsOfImageLayers(t *testing.T) {
 	w := newWorld(t, 3)
-	objects := store.NewMemory()
+	objects := storetest.NewMemory()
 	u, registry := w.uploader(objects, t.TempDir())
 	u.policy.imageShare = 1
 	u.policy.imageSaves = 1
@@ -106,7 +107,7 @@ func (w *world) record(write func(*chunk.Writer)) {
 // The base layers are older than the drops. Exactly the files of which no layer has a page are forgotten.
 func TestOldBaseLayersKeepOnlyTheirOwnDroppedFiles(t *testing.T) {
 	w := newWorld(t, randtest.Seed(t))
-	objects := store.NewMemory()
+	objects := storetest.NewMemory()
 	u, registry := w.uploader(objects, t.TempDir())
 	w.grow(len(w.keys))
 	var forks, written []pg.RelFork
@@ -137,7 +138,7 @@ func TestOldBaseLayersKeepOnlyTheirOwnDroppedFiles(t *testing.T) {
 
 func TestMetadataShrinksOnceFilesAreForgotten(t *testing.T) {
 	w := newWorld(t, 3)
-	objects := store.NewMemory()
+	objects := storetest.NewMemory()
 	u, registry := w.uploader(objects, t.TempDir())
 	w.uploads(u, 2, len(w.keys))
 	w.record(func(wr *chunk.Writer) {
@@ -190,7 +191,7 @@ func TestOvertakenFillBringsNoForgottenPages(t *testing.T) {
 func testOvertakenFill(t *testing.T, before bool) {
 	ctx := t.Context()
 	w := newWorld(t, 3)
-	objects := store.NewMemory()
+	objects := storetest.NewMemory()
 	u, registry := w.uploader(objects, t.TempDir())
 	u.policy.imageShare = 1
 	u.policy.imageSaves = 1

@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"everpage/backup/store"
+	"everpage/deploy/test/storetest"
 )
 
 func namesIn(t *testing.T, s store.Store, dir string) (names []string) {
@@ -31,14 +32,14 @@ func backUp(t *testing.T, s store.Store) *Local {
 }
 
 func TestDefaultSourceLeavesOthersAlone(t *testing.T) {
-	ctx, whole, billing := t.Context(), store.NewMemory(), SourceRecord{Name: "billing", ID: "0a"}
+	ctx, whole, billing := t.Context(), storetest.NewMemory(), SourceRecord{Name: "billing", ID: "0a"}
 	backUp(t, store.Below(whole, billing.Dir()))
 	registry, before := backUp(t, whole), namesIn(t, whole, sourcesDir)
-	watched := &store.Faulty{Store: whole, Decide: func(op, name string) store.Fault {
+	watched := &storetest.Faulty{Store: whole, Decide: func(op, name string) storetest.Fault {
 		if strings.HasPrefix(sourcesDir, name) || strings.HasPrefix(name, sourcesDir) {
 			t.Errorf("the collector calls %s %q", op, name)
 		}
-		return store.Fault{}
+		return storetest.Fault{}
 	}}
 	c := &Collector{Store: watched, Registry: registry, Branches: func() []uint32 { return []uint32{testBranch} }, Shards: testShards}
 	if _, err := c.Collect(ctx, false); err != nil {
@@ -55,7 +56,7 @@ func TestDefaultSourceLeavesOthersAlone(t *testing.T) {
 
 // The deletion is interrupted after every object.
 func TestDeleteSource(t *testing.T) {
-	ctx, whole := t.Context(), store.NewMemory()
+	ctx, whole := t.Context(), storetest.NewMemory()
 	gone, kept := SourceRecord{Name: "a", ID: "1"}, SourceRecord{Name: "a", ID: "12"}
 	backUp(t, store.Below(whole, gone.Dir()))
 	backUp(t, store.Below(whole, kept.Dir()))
@@ -82,7 +83,7 @@ func TestDeleteSource(t *testing.T) {
 
 // A backup whose root is lost or damaged must not be taken for one that was never made.
 func TestReadSourceRoot(t *testing.T) {
-	ctx, s := t.Context(), store.NewMemory()
+	ctx, s := t.Context(), storetest.NewMemory()
 	if root, err := ReadSourceRoot(ctx, s); root != nil || err != nil {
 		t.Fatalf("an empty store: %v, %v", root, err)
 	}

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"everpage/backup/store"
+	"everpage/deploy/test/storetest"
 	"everpage/wal/pg"
 )
 
@@ -25,12 +26,12 @@ type aging struct {
 }
 
 func newAging(t *testing.T) *aging {
-	a := &aging{world: newWorld(t, 5), objects: &jumping{Store: store.NewMemory(), off: -1000 * time.Hour}}
-	limited := &store.Faulty{Store: a.objects, Decide: func(op, name string) store.Fault {
+	a := &aging{world: newWorld(t, 5), objects: &jumping{Store: storetest.NewMemory(), off: -1000 * time.Hour}}
+	limited := &storetest.Faulty{Store: a.objects, Decide: func(op, name string) storetest.Fault {
 		if op == "put" && a.full {
-			return store.Fault{Err: &store.Error{Op: op, Name: name, Kind: store.ErrUnavailable, Err: syscall.ENOSPC}}
+			return storetest.Fault{Err: &store.Error{Op: op, Name: name, Kind: store.ErrUnavailable, Err: syscall.ENOSPC}}
 		}
-		return store.Fault{}
+		return storetest.Fault{}
 	}}
 	a.uploads, a.registry = a.uploader(limited, t.TempDir())
 	a.uploads.policy.maxLayers = 8
@@ -68,7 +69,7 @@ func (a *aging) collect() []store.Info {
 
 // transfer copies those of some objects that still exist.
 func (a *aging) transfer(names []string) store.Store {
-	copied := store.NewMemory()
+	copied := storetest.NewMemory()
 	for _, name := range names {
 		body, err := store.ReadAll(a.t.Context(), a.objects, name, 0, -1)
 		if !errors.Is(err, store.ErrNotExist) {

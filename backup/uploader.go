@@ -55,9 +55,6 @@ type Options struct {
 	Stamper Stamper
 	// Wrote, if not nil, receives a root whenever it is known to be the newest in the store.
 	Wrote func(*Root)
-	// RetainImages reports whether shards may have several image layers. Older releases would collect all but the
-	// newest. If nil, they may not.
-	RetainImages func() bool
 	// Retained returns the reads of a lineage that the cluster retains, after a read barrier. The page store may lag
 	// behind that. If it is nil, no other node shares the backup.
 	Retained func(ctx context.Context, branch uint32) (chunk.Served, error)

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"everpage/backup/store"
+	"everpage/deploy/test/storetest"
 	"everpage/wal/retry"
 )
 
@@ -23,7 +24,7 @@ func (silentListing) List(ctx context.Context, _ string, _ func(store.Info) erro
 
 func TestWaitForAnotherCheckOfTheOwnerEnds(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		owner := &Owner{Store: silentListing{store.NewMemory()}, ID: "a"}
+		owner := &Owner{Store: silentListing{storetest.NewMemory()}, ID: "a"}
 		go func() { _ = owner.Check(t.Context()) }()
 		synctest.Wait()
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)

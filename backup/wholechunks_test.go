@@ -5,15 +5,15 @@ import (
 	"testing/synctest"
 	"time"
 
-	"everpage/backup/store"
 	"everpage/deploy/test/randtest"
+	"everpage/deploy/test/storetest"
 	"everpage/wal/pg"
 )
 
 // A restore reads a chunk with several layers in few round trips, and downloads each byte about once.
 func TestWholeChunksAreReadAhead(t *testing.T) {
 	const blocks, deltas = 48 * scanPages, 4 // the base layer has two tables
-	w, objects := newWorld(t, randtest.Seed(t)), store.NewMemory()
+	w, objects := newWorld(t, randtest.Seed(t)), storetest.NewMemory()
 	fork := w.keys[0].RelFork
 	w.s, w.keys = openStoreOf(t, blocks), nil
 	for block := range pg.BlockNumber(blocks) {
@@ -28,7 +28,7 @@ func TestWholeChunksAreReadAhead(t *testing.T) {
 	}
 	synctest.Test(t, func(t *testing.T) {
 		c := &counted{Store: objects}
-		src := NewSource(&store.Faulty{Store: c, Decide: func(_, _ string) store.Fault { return store.Fault{Delay: time.Second} }}, registry)
+		src := NewSource(&storetest.Faulty{Store: c, Decide: func(_, _ string) storetest.Fault { return storetest.Fault{Delay: time.Second} }}, registry)
 		src.ReadWholeChunks(16)
 		go src.extents.readAhead(t.Context())
 		began := time.Now() // of the fake clock

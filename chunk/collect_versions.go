@@ -301,6 +301,6 @@ func (c *collector) make(p *format.Prefix, at pg.LSN, v version) (int, error) {
 	if c.pages.version != v.lsn {
 		return madeNothing, nil // v was cut off
 	}
-	c.image = appendSealedImage(c.image[:0], p, v.lsn, origin, c.buf, c.s.upgraded.Load())
+	c.image = appendSealedImage(c.image[:0], p, v.lsn, origin, c.buf, true)
 	return madeImage, nil
 }

@@ -126,7 +126,7 @@ func (t *tableWriter) materialise(p *format.Prefix, versions []memtable.Version,
 	}
 	t.made = i
 	start := len(t.image)
-	t.image = appendSealedImage(t.image, p, lsn, originOf(t.mem.Value(versions[i].Value)), t.buf, t.s.upgraded.Load())
+	t.image = appendSealedImage(t.image, p, lsn, originOf(t.mem.Value(versions[i].Value)), t.buf, true)
 	t.swaps = append(t.swaps, swap{i: i, off: start, end: len(t.image)})
 	t.s.images.Add(1)
 	return nil

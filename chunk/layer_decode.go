@@ -27,9 +27,6 @@ func readLayer(s *Store, in *bufio.Reader) (l Layer, err error) {
 	if err := readJSON(in, &l); err != nil {
 		return l, fmt.Errorf("layer: %w", err)
 	}
-	if string(magic) == layerMagic {
-		return l, s.Upgrade()
-	}
 	return l, nil
 }
 

@@ -48,11 +48,7 @@ func (l *Layer) hasHistory() bool { return l.Unsharded || !l.Metadata && (l.Delt
 
 func (x *layerWriter) begin(w io.Writer, l *Layer) {
 	x.l, x.out = l, bufio.NewWriterSize(w, 64<<10)
-	if x.s.upgraded.Load() {
-		x.write([]byte(layerMagic))
-	} else {
-		x.write([]byte(plainMagic))
-	}
+	x.write([]byte(layerMagic))
 	x.json(l)
 }
 

@@ -33,9 +33,6 @@ type Options struct {
 	// about 30 µs. Shorter chains slow down ingest, since each image costs a read.
 	MaxChain      int
 	MaxChainBytes int // the same limit in bytes; default 32 KiB
-	// PlainImages keeps the store readable by releases that lack compressed images, until Store.Upgrade is called.
-	// Until then, the transaction index also has an entry for every commit.
-	PlainImages bool
 	// Checksum computes pd_checksum, normally pg.Checksum. Without it, page reads fail in lineages that have
 	// Progress.DataChecksums set.
 	Checksum func(page pg.Page, block pg.BlockNumber) uint16

@@ -72,7 +72,7 @@ func (b *batch) add(p *format.Prefix, kind uint8, origin Origin, lsn pg.LSN, n i
 }
 
 // prepare hashes prefixes and encodes images. It needs no lock, and batches may be prepared in any order.
-func (b *batch) prepare(compress bool) {
+func (b *batch) prepare() {
 	b.hashes = slices.Grow(b.hashes[:0], len(b.puts))[:len(b.puts)]
 	for i := range b.puts {
 		u := &b.puts[i]
@@ -81,7 +81,7 @@ func (b *batch) prepare(compress bool) {
 			continue
 		}
 		v, off := b.bytes[u.off:u.off+u.n], len(b.bytes)
-		b.bytes = format.AppendImage(append(b.bytes, v[:format.ValueHead]...), v[format.ValueHead:], compress)
+		b.bytes = format.AppendImage(append(b.bytes, v[:format.ValueHead]...), v[format.ValueHead:], true)
 		u.off, u.n = uint32(off), uint32(len(b.bytes)-off)
 		b.saved += len(v) - int(u.n)
 	}
@@ -138,7 +138,7 @@ func hand(w *Writer) error {
 	b, before, turn := w.filling, w.turn, make(chan error, 1)
 	w.filling, w.inFlight, w.turn = nil, append(w.inFlight, b), turn
 	b.running.Go(func() {
-		b.prepare(w.s.upgraded.Load())
+		b.prepare()
 		if before != nil {
 			b.err = <-before // nothing may follow a batch that has failed
 		}
@@ -174,7 +174,7 @@ func (w *Writer) gathered() error {
 	if b == nil {
 		return w.awaitBatches(0)
 	}
-	b.prepare(w.s.upgraded.Load())
+	b.prepare()
 	if err := w.awaitBatches(0); err != nil {
 		return err
 	}

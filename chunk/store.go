@@ -33,7 +33,7 @@ import (
 //  1. Store.covering, which serializes changes of coverage, or clockScans.mu.
 //  2. Store.tables serializes ingestions, excises and range deletions.
 //  3. Store.mu guards the memtables and the mutable state of each lineage.
-//  4. At most one of Store.opening, Store.upgrading, branchState.mu, iterators.mu, passes.mu and redoFailures.mu.
+//  4. At most one of Store.opening, branchState.mu, iterators.mu, passes.mu and redoFailures.mu.
 //  5. The internal locks of Pebble and of the subpackages. Pebble's callbacks take none of the locks above.
 //
 // The flusher takes tables and mu, but never covering. A goroutine may therefore wait for a flush while it holds
@@ -82,9 +82,6 @@ type Store struct {
 	compacting  compactions.Running
 	// unprobed is set while memtables must be ingested without reading older tables. See writeTables.
 	unprobed atomic.Bool
-
-	upgrading sync.Mutex
-	upgraded  atomic.Bool // the directory has FormatVersion; set under upgrading
 
 	branches sync.Map                  // uint32 → *branchState
 	state    atomic.Pointer[readState] // replaced under mu and iters.mu

@@ -120,7 +120,7 @@ func tableEnds(o *memtable.Sorted, n int, shards uint32) []int {
 
 func (s *Store) writeTable(f vfs.File, r *flushable, o *memtable.Sorted, from, to int, last, unprobed bool) (err error) {
 	opt := writerOptions(s)
-	if s.upgraded.Load() && s.opt.DiskBytes == 0 && r.Size >= splitBytes && overOlder(o, from, to) {
+	if s.opt.DiskBytes == 0 && r.Size >= splitBytes && overOlder(o, from, to) {
 		opt.Compression = block.NoCompression
 		opt.BlockSize = min(opt.BlockSize, deltaBlockSize)
 	}

@@ -7,7 +7,6 @@ import (
 )
 
 // This file manages the FORMAT file. A new version is durable before any data in that format is written.
-// Store.upgrading serializes upgrades.
 
 // FormatVersion is the newest format of a store's directory. Open rejects later ones with ErrFormat.
 const FormatVersion = 4
@@ -18,23 +17,8 @@ const plainVersion = 3
 
 const formatFile, formatText = "FORMAT", "everpage store %d\nsegment blocks %d\nshards %d\n"
 
-// Upgrade permanently raises the store to FormatVersion, overriding Options.PlainImages. Releases that lack that format
-// can then neither open the store nor read its new layers. Existing images are not rewritten. Upgrade is idempotent.
-func (s *Store) Upgrade() error {
-	s.upgrading.Lock()
-	defer s.upgrading.Unlock()
-	if s.upgraded.Load() {
-		return nil
-	}
-	if err := writeFormat(s, FormatVersion); err != nil {
-		return fmt.Errorf("upgrade page store %s: %w", s.opt.Dir, err)
-	}
-	s.upgraded.Store(true)
-	return nil
-}
-
-func writeFormat(s *Store, version int) error {
-	return writeFile(s.fs, s.opt.Dir, formatFile, fmt.Sprintf(formatText, version, s.opt.SegmentBlocks, s.opt.Shards))
+func writeFormat(s *Store) error {
+	return writeFile(s.fs, s.opt.Dir, formatFile, fmt.Sprintf(formatText, FormatVersion, s.opt.SegmentBlocks, s.opt.Shards))
 }
 
 // checkFormat reads the format marker, or writes it in a new directory.
@@ -44,10 +28,7 @@ func checkFormat(s *Store) error {
 		if _, err := s.fs.Stat(s.fs.PathJoin(s.opt.Dir, "pebble")); err == nil {
 			return fmt.Errorf("page store %s: %w: the file FORMAT is missing", s.opt.Dir, ErrFormat)
 		}
-		if s.opt.PlainImages {
-			return writeFormat(s, plainVersion)
-		}
-		return s.Upgrade()
+		return writeFormat(s)
 	}
 	if err != nil {
 		return fmt.Errorf("open page store: %w", err)
@@ -67,12 +48,8 @@ func checkFormat(s *Store) error {
 	case blocks != s.opt.SegmentBlocks:
 		return fmt.Errorf("page store %s was created with chunks of %d blocks and cannot be opened with %d", s.opt.Dir, blocks, s.opt.SegmentBlocks)
 	}
-	s.upgraded.Store(version == FormatVersion)
-	if s.opt.PlainImages {
+	if version == FormatVersion {
 		return nil
 	}
-	if err := s.Upgrade(); err != nil {
-		s.log.Warn("the page store format upgrade is deferred", "err", err)
-	}
-	return nil
+	return writeFormat(s) // the existing images stay as they are
 }

@@ -461,7 +461,7 @@ func (w *Writer) Transaction(end redo.TransactionEnd, start, lsn pg.LSN) error {
 	e := commitEntry{Commit: Commit{TransactionEnd: end, Start: start, End: lsn}, maxTime: w.maxTime}
 	_, entry := w.batch().add(&p, commitKind, Origin{}, lsn, commitBody)
 	e.put(entry)
-	if w.lastCommit.End == 0 || !sameXIDSpan(&w.lastCommit, &e.Commit) || !w.s.upgraded.Load() { // older releases need every entry
+	if w.lastCommit.End == 0 || !sameXIDSpan(&w.lastCommit, &e.Commit) {
 		p = format.XIDPrefix(w.b.num, end.XID)
 		_, again := w.batch().add(&p, commitKind, Origin{}, lsn, commitBody)
 		copy(again, entry)

@@ -14,13 +14,8 @@ import (
 )
 
 // MakeAlone turns a stopped node's last known state into a single-node cluster, after the permanent loss of a quorum.
-// It returns the names of the removed members, and is idempotent.
-func MakeAlone(cfg Config, slot func(name string) (string, error)) (lost []string, err error) {
-	return MakeAloneWithout(cfg, nil, slot)
-}
-
-// MakeAloneWithout is like MakeAlone for a node that lacks some sources. The new cluster does not have them.
-func MakeAloneWithout(cfg Config, sources []string, slot func(name string) (string, error)) (lost []string, err error) {
+// That lacks the given sources. It returns the names of the removed members, and is idempotent.
+func MakeAlone(cfg Config, sources []string, slot func(name string) (string, error)) (lost []string, err error) {
 	if _, err := os.Stat(filepath.Join(cfg.Dir, identityFile)); errors.Is(err, fs.ErrNotExist) {
 		return nil, fmt.Errorf("%s is not the data directory of a node", cfg.Dir)
 	}

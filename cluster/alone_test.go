@@ -29,10 +29,10 @@ func TestOneNodeGoesOnAlone(t *testing.T) {
 	for _, n := range nodes {
 		n.kill()
 	}
-	if _, err := cluster.MakeAlone(b.cfg, slotOf); err == nil || !strings.Contains(err.Error(), "no complete replica of shard 0") || !strings.Contains(err.Error(), "--recover") {
+	if _, err := cluster.MakeAlone(b.cfg, nil, slotOf); err == nil || !strings.Contains(err.Error(), "no complete replica of shard 0") || !strings.Contains(err.Error(), "--recover") {
 		t.Fatalf("a node without a shard goes on alone: %v", err)
 	}
-	lost, err := cluster.MakeAlone(a.cfg, slotOf)
+	lost, err := cluster.MakeAlone(a.cfg, nil, slotOf)
 	if err != nil || len(lost) != 2 {
 		t.Fatalf("lost %v: %v", lost, err)
 	}

@@ -151,9 +151,7 @@ func (c *Cluster) answerFormerMember(ctx context.Context, r JoinRequest) (JoinAn
 	if err := c.admit(ctx); err != nil { // it must not stop while it has a vote
 		return JoinAnswer{}, err
 	}
-	// If removals are recorded and this one is not, the leader's own state may have been set back.
-	s := c.State()
-	removed := s.Format < fsm.OperationsFormat || s.Membership.WasRemoved(r.ID)
+	removed := c.State().Membership.WasRemoved(r.ID) // if not, the leader's own state may have been set back
 	return JoinAnswer{Refused: "it is no longer a member; " + rejoinRemedy, Removed: removed}, nil
 }
 
@@ -169,8 +167,10 @@ func (c *Cluster) refuses(r JoinRequest) string {
 		return fmt.Sprintf("it was started for cluster %s, but this is cluster %s; specify that name with --cluster", r.Cluster, s.Name)
 	case r.ClusterID != "" && r.ClusterID != s.ID:
 		return fmt.Sprintf("its data directory belongs to another cluster (%s, not %s); use an empty --data directory", r.ClusterID, s.ID)
-	case r.Format < s.LeastFormat():
-		return fmt.Sprintf("it supports formats up to %d, but the cluster uses %d; run the newer release on it", r.Format, s.LeastFormat())
+	case r.Format < fsm.MinFormat:
+		return "it runs a release before 0.8; " + upgradeRemedy
+	case r.Format < s.Format:
+		return fmt.Sprintf("it supports formats up to %d, but the cluster uses %d; run the newer release on it", r.Format, s.Format)
 	case r.SegmentBlocks != s.SegmentBlocks:
 		return fmt.Sprintf("its chunks have %d blocks, but the cluster's have %d", r.SegmentBlocks, s.SegmentBlocks)
 	}
@@ -178,11 +178,9 @@ func (c *Cluster) refuses(r JoinRequest) string {
 }
 
 func (c *Cluster) put(r JoinRequest) *command.PutNode {
-	p := &command.PutNode{ID: r.ID, Name: r.Name, Zone: r.Zone, PageAddress: r.Page, RaftAddress: r.Raft, GossipAddress: r.Gossip, Format: r.Format}
-	if c.State().AllKnow(fsm.SecureFormat) { // others can't read it
-		p.Secrets = r.Secrets
+	return &command.PutNode{
+		ID: r.ID, Name: r.Name, Zone: r.Zone, PageAddress: r.Page, RaftAddress: r.Raft, GossipAddress: r.Gossip, Format: r.Format, Secrets: r.Secrets,
 	}
-	return p
 }
 
 // announce makes the state say where this node is, as its leader.
@@ -207,7 +205,7 @@ func (c *Cluster) absentFromState() bool {
 func (c *Cluster) recorded(r JoinRequest) bool {
 	n := c.State().Node(r.ID)
 	return n != nil && n.PageAddress == r.Page && n.RaftAddress == r.Raft && n.GossipAddress == r.Gossip && n.Zone == r.Zone && n.Format == r.Format &&
-		n.Secrets == c.put(r).Secrets
+		n.Secrets == r.Secrets
 }
 
 const memberEvery = time.Second
@@ -239,7 +237,7 @@ func (c *Cluster) ensureAnnounced(ctx context.Context) error {
 		return c.announce(ctx)
 	case !c.recorded(c.request()):
 		return c.announceToOthers(ctx)
-	case c.raft.Leader() == "" && c.State().AllKnow(fsm.OperationsFormat): // an older leader would readmit a removed node
+	case c.raft.Leader() == "" && c.State().Format >= fsm.MinFormat:
 		if err := c.announceToOthers(ctx); errors.Is(err, ErrRefused) { // the lack of a leader is reported elsewhere
 			return err
 		}

@@ -7,7 +7,6 @@ import (
 	"slices"
 
 	"everpage/cluster/command"
-	"everpage/cluster/fsm"
 	"everpage/cluster/raft"
 	"everpage/wal/retry"
 )
@@ -31,8 +30,6 @@ const rejoinRemedy = "to use the node again, start it with an empty --data direc
 // RemoveMember removes a node if check succeeds, and waits until the node has left the Raft configuration. check runs
 // on a current state. If the members change before the removal is committed, the state machine rejects it, and check
 // runs again. Two removals therefore never rely on each other's node.
-//
-// Before fsm.OperationsFormat, that holds only for removals through the same node.
 func (c *Cluster) RemoveMember(ctx context.Context, removal command.RemoveNode, check func(context.Context) error) error {
 	if err := c.removing.LockContext(ctx); err != nil {
 		return fmt.Errorf("another removal is in progress: %w", err)
@@ -49,9 +46,7 @@ func (c *Cluster) RemoveMember(ctx context.Context, removal command.RemoveNode, 
 		if err := check(ctx); err != nil {
 			return err
 		}
-		if before.Format >= fsm.OperationsFormat {
-			removal.NextEpoch = before.Membership.Epoch + 1
-		}
+		removal.NextEpoch = before.Membership.Epoch + 1
 		entry, err := c.encode(&removal)
 		if err != nil {
 			return err

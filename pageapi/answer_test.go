@@ -11,14 +11,15 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 
 	"everpage/cluster/placement"
+	"everpage/cluster/placement/placementtest"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal/pg"
 )
 
 // The server appends the pages to a marshalled response; a generated client must be able to read that.
 func TestThePlainCodecUnderstandsAnswers(t *testing.T) {
-	n := newFakeNode(t, nil)
-	n.shardMap.Store(placement.Single(placement.Node{Name: "n", Address: n.address}, 64, pg.SegmentBlocks))
+	n := newFakeNode(t)
+	n.shardMap.Store(placementtest.Single(placement.Node{Name: "n", Address: n.address}, 64, pg.SegmentBlocks))
 	conn, err := grpc.NewClient("passthrough:///"+n.address, grpc.WithTransportCredentials(insecure.NewCredentials()))
 	if err != nil {
 		t.Fatal(err)

@@ -9,6 +9,7 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 
 	"everpage/cluster/placement"
+	"everpage/cluster/placement/placementtest"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal/pg"
 )
@@ -16,8 +17,8 @@ import (
 // BenchmarkPage reads over the loopback address from a server that has nothing to look up, beside an echo of the same bytes and the same call through gRPC's
 // library.
 func BenchmarkPage(b *testing.B) {
-	n := newFakeNode(b, nil)
-	n.shardMap.Store(placement.Single(placement.Node{Name: "n", Address: n.address}, 64, pg.SegmentBlocks))
+	n := newFakeNode(b)
+	n.shardMap.Store(placementtest.Single(placement.Node{Name: "n", Address: n.address}, 64, pg.SegmentBlocks))
 	b.Run("clients/1", func(b *testing.B) { // many at a time, over one connection
 		c := newTestClient(b, n.address)
 		b.SetBytes(pg.BlockSize)

@@ -3,7 +3,6 @@ package pageapi
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -190,7 +189,7 @@ func (s *blockSearch) ask(ctx context.Context, m *placement.Map, g *replicaGroup
 		begin: func() {},
 		each:  s.add,
 	}
-	return needsUpgrade(l.run(ctx, s.client, nodes))
+	return l.run(ctx, s.client, nodes)
 }
 
 func (s *blockSearch) add(m *pb.ListChangedBlocksResponse) error {
@@ -204,14 +203,6 @@ func (s *blockSearch) add(m *pb.ListChangedBlocksResponse) error {
 		s.runs[file] = append(s.runs[file], blockRun{r[3], r[4]})
 	}
 	return nil
-}
-
-// needsUpgrade adds the remedy to the error of a node that does not know a call.
-func needsUpgrade(err error) error {
-	if errors.Is(err, errUnsupported) {
-		return Errorf(Invalid, "%w; upgrade the node to this release", err)
-	}
-	return err
 }
 
 // Commits calls fn for each commit whose record ends in (after, at.LSN], in WAL order. Aborts are left out. An error
@@ -278,5 +269,5 @@ func listCommits(ctx context.Context, c *Client, at *Position, after pg.LSN, xid
 		},
 	}
 	err = l.run(ctx, c, nodes)
-	return movedSince(told, needsUpgrade(err))
+	return movedSince(told, err)
 }

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"net"
 	"slices"
-	"strings"
 	"sync/atomic"
 	"testing"
 
@@ -19,7 +18,6 @@ import (
 // fakeChanges is a node on which the first block of each of testRel's 100 chunks has changed.
 type fakeChanges struct {
 	fakePages
-	older   bool          // it runs a release without these calls
 	evicted bool          // it cannot get its old versions
 	failing *atomic.Int32 // so many lists of commits break off
 }
@@ -55,17 +53,6 @@ func (f *fakeChanges) Commits(_ context.Context, _ Position, after pg.LSN, _ []p
 	return nil
 }
 
-// olderServer is the page service of a release that cannot list changes.
-type olderServer struct{ *Server }
-
-func (s olderServer) ListChangedBlocks(req *pb.ListChangedBlocksRequest, stream pb.PageService_ListChangedBlocksServer) error {
-	return s.UnimplementedPageServiceServer.ListChangedBlocks(req, stream)
-}
-
-func (s olderServer) ListCommits(req *pb.ListCommitsRequest, stream pb.PageService_ListCommitsServer) error {
-	return s.UnimplementedPageServiceServer.ListCommits(req, stream)
-}
-
 // clientOfChanges serves nodes that all have every shard, and connects to them.
 func clientOfChanges(t *testing.T, nodes ...*fakeChanges) *Client {
 	m := &placement.Map{Epoch: 1, SegmentBlocks: 16, Replicas: make([][]int, 4)}
@@ -80,12 +67,8 @@ func clientOfChanges(t *testing.T, nodes ...*fakeChanges) *Client {
 		}
 		f.shardMap.Store(m)
 		f.readable.Store(fakeCommits)
-		server := grpc.NewServer(ServerOptions()...)
-		if f.older {
-			pb.RegisterPageServiceServer(server, olderServer{NewServer(f)})
-		} else {
-			pb.RegisterPageServiceServer(server, NewServer(f))
-		}
+		server := grpc.NewServer(OpenOptions(t.Context(), nil)...)
+		pb.RegisterPageServiceServer(server, NewServer(f))
 		go server.Serve(l)
 		t.Cleanup(server.Stop)
 	}
@@ -95,20 +78,18 @@ func clientOfChanges(t *testing.T, nodes ...*fakeChanges) *Client {
 func TestChangedBlocksPrefersAnExactAnswer(t *testing.T) {
 	for name, test := range map[string]struct {
 		nodes  []*fakeChanges
-		blocks int // 0: the error says to upgrade
+		blocks int
 	}{
 		"one replica has evicted": {[]*fakeChanges{{evicted: true}, {}}, 100},
 		"all have evicted":        {[]*fakeChanges{{evicted: true}, {evicted: true}}, 1600},
 		"the only node has":       {[]*fakeChanges{{evicted: true}}, 1600},
-		"one replica is older":    {[]*fakeChanges{{older: true}, {}}, 100},
-		"all are older":           {[]*fakeChanges{{older: true}, {older: true}}, 0},
 	} {
 		var got []pg.BlockNumber
 		err := clientOfChanges(t, test.nodes...).ChangedBlocks(t.Context(), Position{}, 100, nil, func(_ pg.RelFileLocator, blocks []pg.BlockNumber) error {
 			got = append(got, blocks...)
 			return nil
 		})
-		if len(got) != test.blocks || !slices.IsSorted(got) || (err != nil) != (test.blocks == 0) || err != nil && !strings.Contains(err.Error(), "upgrade") {
+		if len(got) != test.blocks || !slices.IsSorted(got) || err != nil {
 			t.Errorf("%s: %d blocks, want %d: %v", name, len(got), test.blocks, err)
 		}
 	}
@@ -118,7 +99,7 @@ func TestCommitsContinueOnAnotherNode(t *testing.T) {
 	var failing atomic.Int32
 	failing.Store(1)
 	last := pg.LSN(0)
-	c := clientOfChanges(t, &fakeChanges{older: true}, &fakeChanges{failing: &failing}, &fakeChanges{failing: &failing})
+	c := clientOfChanges(t, &fakeChanges{failing: &failing}, &fakeChanges{failing: &failing})
 	err := c.Commits(t.Context(), Position{}, 0, func(commit Commit) error {
 		if last++; commit.End != last {
 			return fmt.Errorf("got the commit at %s, want that at %s", commit.End, last)

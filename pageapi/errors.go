@@ -136,9 +136,6 @@ func toGRPC(err error) error {
 // dialError is how gRPC wraps what the system said of a connection.
 var dialError = regexp.MustCompile(`^connection error: desc = "(?:transport: )?(?:Error while dialing: )?(.*)"$`)
 
-// errUnsupported is wrapped by the error of a node whose release does not know a call.
-var errUnsupported = errors.New("does not support this call")
-
 // errTimeout is the error for a node that had not responded when the client stopped waiting.
 func errTimeout(address string) *Error {
 	return &Error{Unavailable, fmt.Errorf("node %s did not respond in time", address)}
@@ -180,7 +177,7 @@ func errorOfStatus(address string, s *status.Status) *Error {
 	case codes.DeadlineExceeded, codes.Canceled:
 		return errTimeout(address)
 	case codes.Unimplemented:
-		return &Error{Invalid, fmt.Errorf("node %s %w: %s", address, errUnsupported, s.Message())}
+		return &Error{Invalid, fmt.Errorf("node %s does not support this call: %s", address, s.Message())}
 	}
 	for code, g := range grpcCodes {
 		if g == s.Code() {

@@ -11,6 +11,7 @@ import (
 
 	"everpage/cluster/link"
 	"everpage/cluster/placement"
+	"everpage/cluster/placement/placementtest"
 	"everpage/pageapi"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal/pg"
@@ -23,11 +24,14 @@ func exampleNode() (address string, dialer *link.Dialer, stop func()) {
 		log.Fatal(err)
 	}
 	address = l.Addr().String()
-	server := grpc.NewServer(pageapi.ServerOptions()...)
-	pb.RegisterPageServiceServer(server, pageapi.NewServer(examplePages{address: address}))
+	ctx, cancel := context.WithCancel(context.Background())
+	pages := pageapi.NewServer(examplePages{address: address})
+	server := grpc.NewServer(pageapi.OpenOptions(ctx, pages)...)
+	pb.RegisterPageServiceServer(server, pages)
 	var serving sync.WaitGroup
 	serving.Go(func() { server.Serve(l) })
 	return address, &link.Dialer{Plain: func(string) bool { return true }}, func() {
+		cancel()
 		server.Stop()
 		serving.Wait()
 	}
@@ -50,7 +54,7 @@ func (examplePages) Main() uint32           { return 1 }
 func (examplePages) Readable(uint32) pg.LSN { return latest }
 
 func (p examplePages) Map() *placement.Map {
-	return placement.Single(placement.Node{Name: "node1", Address: p.address}, 1, pg.SegmentBlocks)
+	return placementtest.Single(placement.Node{Name: "node1", Address: p.address}, 1, pg.SegmentBlocks)
 }
 
 func (examplePages) Position(_ context.Context, at pageapi.Position, _ time.Duration) (pageapi.Position, error) {

@@ -7,9 +7,6 @@ import (
 	"sync"
 	"time"
 
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
-
 	pb "everpage/pageapi/pagepb/everpage/v1"
 )
 
@@ -104,9 +101,6 @@ func (s *Server) GetFingerprint(ctx context.Context, req *pb.GetFingerprintReque
 	return seal("GetFingerprint", req, unary, resp)
 }
 
-// ErrNoFingerprints indicates that a node runs a release without fingerprints.
-var ErrNoFingerprints = errors.New("the node's release does not support fingerprints")
-
 // Fingerprint returns the fingerprint of a position, which must specify both a lineage and an LSN.
 func (c *Client) Fingerprint(ctx context.Context, at Position) (Fingerprint, error) {
 	if _, err := c.Map(ctx); err != nil {
@@ -134,9 +128,6 @@ func (c *Client) Fingerprint(ctx context.Context, at Position) (Fingerprint, err
 func (n *node) fingerprint(ctx context.Context, at Position, timeoutMS uint32) (*pb.GetFingerprintResponse, error) {
 	req := &pb.GetFingerprintRequest{At: positionToWire(at), TimeoutMs: timeoutMS}
 	resp, err := n.pages.GetFingerprint(ctx, req)
-	if status.Code(err) == codes.Unimplemented {
-		return nil, ErrNoFingerprints
-	}
 	if err != nil {
 		return nil, &transportError{err: fromGRPC(n.address, err)}
 	}
@@ -218,9 +209,6 @@ func (c *Client) confirmed(ctx context.Context, n *node, call func() error) erro
 
 func (c *Client) confirm(ctx context.Context, n *node, b *binding) error {
 	r, err := n.fingerprint(ctx, b.at, uint32(confirmWait.Milliseconds()))
-	if errors.Is(err, ErrNoFingerprints) {
-		return nil
-	}
 	if err != nil {
 		return err
 	}
@@ -255,14 +243,10 @@ func (c *Client) Confirm(ctx context.Context) (cluster string, err error) {
 	}
 	f, err := firstOf(c, ctx, nodes, callPatience, func(ctx context.Context, n *node) (found, error) {
 		r, err := n.fingerprint(ctx, b.at, uint32(confirmWait.Milliseconds()))
-		if err != nil && !errors.Is(err, ErrNoFingerprints) {
+		if err != nil {
 			return found{}, Errorf(Unavailable, "%w", err)
 		}
-		if err == nil {
-			err = b.judge(r)
-		} else {
-			err = nil
-		}
+		err = b.judge(r)
 		if err == nil {
 			m, err := n.shardMap(ctx)
 			return found{n, m}, err

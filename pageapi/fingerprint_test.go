@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"everpage/cluster/placement"
+	"everpage/cluster/placement/placementtest"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal/pg"
 )
@@ -42,7 +43,7 @@ func (n *fakeNode) become(t *testing.T, id Identity, state uint64, m *placement.
 		l, err = net.Listen("tcp", n.address)
 		return err == nil
 	})
-	n.start(l, nil)
+	n.start(l)
 	return c
 }
 
@@ -99,7 +100,7 @@ func TestBoundReaderThroughRecoveries(t *testing.T) {
 		}
 		return nil
 	}
-	alone := placement.Single(m.Nodes[0], 64, 16)
+	alone := placementtest.Single(m.Nodes[0], 64, 16)
 
 	nodes[0].become(t, Identity{Cluster: "stranger", Main: 1, MainEpoch: 1}, 2, alone)
 	before := nodes[0].reads.Load()

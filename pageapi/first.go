@@ -196,7 +196,6 @@ func (l *listing[T, M]) run(ctx context.Context, c *Client, nodes []*node) error
 			switch {
 			case errors.As(err, &own):
 				return own.err
-			case errors.Is(err, errUnsupported): // another node may have been upgraded already
 			case !classify(err).retryable() || ctx.Err() != nil:
 				return err
 			}

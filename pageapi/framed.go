@@ -18,7 +18,7 @@ import (
 	"everpage/wal/pg"
 )
 
-// Reads of pages go through connections of their own (package frames). Nodes of older releases answer them by PageService.GetPages only.
+// Reads of pages go through connections of their own (package frames).
 
 // A request is a query's branch, flags (uint32 each), LSN (uint64), relation and fork, wait in milliseconds (uint32 each),
 // the name of its source padded to a multiple of 4 bytes, and blocks (uint32 each), little endian. The lowest byte of the
@@ -29,9 +29,6 @@ const (
 	maxQuickRequest = requestHead + 64 + 4*fewPages
 
 	flagMain = 1
-	// flagDefault stands for the name of the default source, which nodes of older releases cannot be sent. They ignore
-	// the flags only with branch 0. Any other branch number belongs to one source anyway.
-	flagDefault = 2
 
 	flagQuestion = 4 // the request is not for pages; see question.go
 	flagReach    = 8 // the question is also for the reach
@@ -40,15 +37,9 @@ const (
 func (q *query) append(b []byte) []byte {
 	le := binary.LittleEndian
 	source := q.source
-	if q.older {
-		source = ""
-	}
 	flags := uint32(len(source)) << 8
 	if q.at.Main {
 		flags |= flagMain
-	}
-	if q.older && q.at.Branch == 0 {
-		flags |= flagDefault
 	}
 	b = le.AppendUint32(le.AppendUint32(b, q.at.Branch), flags)
 	b = le.AppendUint64(b, uint64(q.at.LSN))
@@ -73,7 +64,7 @@ func parseQuery(b []byte) (q query, err error) {
 	q.rel.Fork = pg.ForkNumber(min(le.Uint32(b[28:]), math.MaxUint8))
 	q.wait = waitOf(le.Uint32(b[32:]))
 	name := b[requestHead:][:b[5]]
-	if b[requestFlags]&flagDefault != 0 || string(name) == DefaultSource { // without an allocation
+	if string(name) == DefaultSource { // without an allocation
 		q.source = DefaultSource
 	} else {
 		q.source = string(name)
@@ -321,8 +312,10 @@ func noticeSilence(c net.Conn) error {
 	return errors.Join(cerr, err, t.SetKeepAliveConfig(net.KeepAliveConfig{Enable: true, Idle: 10 * time.Second, Interval: time.Second, Count: 3}))
 }
 
-// framed sends a query through a lane and receives its answer. frames.ErrOther: the node does not know them.
-func (s *pageStream) framed(q *query, dst []byte) error {
+// exchange sends a query and receives the response into s.answer. An error is that of the connection, and names the node.
+func (s *pageStream) exchange(q *query, dst []byte) error {
+	s.reused = s.lastID != 0
+	s.lastID++
 	conn, old, err := s.n.lanes[kindOf(len(q.blocks))].conn(s.ctx, s.n)
 	s.reused = s.reused || old
 	if err == nil {
@@ -330,8 +323,8 @@ func (s *pageStream) framed(q *query, dst []byte) error {
 		err = conn.Do(s.ctx, request, func(b []byte) error { return s.answer.parseFrame(b, s.lastID, q, dst) })
 	}
 	switch {
-	case err == nil || errors.Is(err, frames.ErrOther):
-		return err
+	case err == nil:
+		return nil
 	case s.ctx.Err() != nil:
 		return errTimeout(s.n.address)
 	}

@@ -13,6 +13,7 @@ import (
 
 	"everpage/cluster/pki"
 	"everpage/cluster/placement"
+	"everpage/cluster/placement/placementtest"
 	"everpage/pageapi/frames"
 	"everpage/pageapi/quota"
 	"everpage/wal/pg"
@@ -38,7 +39,7 @@ func TestQueryOnTheWire(t *testing.T) {
 
 // TestRefusalKeepsTheRequest: blocks are the caller's, and an answer without pages has a list of its own.
 func TestRefusalKeepsTheRequest(t *testing.T) {
-	f, c := serve(t, nil)
+	f, c := serve(t)
 	blocks, dst := []pg.BlockNumber{225, 232}, make([]byte, 2*pg.BlockSize)
 	if _, err := c.Pages(t.Context(), Position{LSN: 500}, testRel, blocks, dst); err != nil {
 		t.Fatal(err)
@@ -62,7 +63,7 @@ func TestClientReadsNothing(t *testing.T) {
 		t.Fatal(err)
 	}
 	pages := NewServer(&fakePages{})
-	s := grpc.NewServer(ServerOptionsWith(t.Context(), pages, q, open{}, func(pki.Identity, net.Addr, string, error) {})...)
+	s := grpc.NewServer(ServerOptions(t.Context(), pages, q, open{}, func(pki.Identity, net.Addr, string, error) {})...)
 	var served sync.WaitGroup
 	served.Go(func() { s.Serve(l) })
 	t.Cleanup(func() { s.Stop(); served.Wait() })
@@ -89,8 +90,8 @@ func TestClientReadsNothing(t *testing.T) {
 
 // TestRestartedNode: no read fails on a connection to a node that has started again since.
 func TestRestartedNode(t *testing.T) {
-	n := newFakeNode(t, nil)
-	n.shardMap.Store(placement.Single(placement.Node{Name: "n", Address: n.address}, 64, 16))
+	n := newFakeNode(t)
+	n.shardMap.Store(placementtest.Single(placement.Node{Name: "n", Address: n.address}, 64, 16))
 	c := newTestClient(t, n.address)
 	read := func() {
 		if _, err := c.Pages(t.Context(), Position{LSN: 500}, testRel, []pg.BlockNumber{1}, make([]byte, pg.BlockSize)); err != nil {
@@ -105,7 +106,7 @@ func TestRestartedNode(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	n.start(l, nil)
+	n.start(l)
 	var all sync.WaitGroup
 	for range 8 {
 		all.Go(read)
@@ -118,7 +119,7 @@ func TestRestartedNode(t *testing.T) {
 
 // Small reads of cached pages are served through PageCache, and all others through Pages.
 func TestCachedPagesTakeTheFastPath(t *testing.T) {
-	f, c := serve(t, nil)
+	f, c := serve(t)
 	read := func(wantCached int64) {
 		t.Helper()
 		before := f.cached.Load()
@@ -133,7 +134,7 @@ func TestCachedPagesTakeTheFastPath(t *testing.T) {
 
 // TestSlowPage: reads of cached pages overtake one that is not, on the same connection.
 func TestSlowPage(t *testing.T) {
-	f, c := serve(t, nil)
+	f, c := serve(t)
 	f.readable.Store(100)
 	read := func(ctx context.Context, at pg.LSN) error {
 		_, err := c.Pages(ctx, Position{LSN: at}, testRel, []pg.BlockNumber{1}, make([]byte, pg.BlockSize))

@@ -57,14 +57,6 @@ type Door interface {
 	Admit(raw net.Conn) (net.Conn, pki.Identity, error)
 }
 
-// open lets everybody in.
-type open struct{}
-
-// Admit implements Door.
-func (open) Admit(raw net.Conn) (net.Conn, pki.Identity, error) {
-	return raw, pki.Known(pki.Owner, raw.RemoteAddr().String()), nil
-}
-
 // limiter has all that a server does go by a quota, and by who may do it.
 type limiter struct {
 	q    *quota.Quota

@@ -144,8 +144,6 @@ func (c *Client) SendMountReport(ctx context.Context, m Mount) (MountReceipt, er
 		return MountReceipt{}, err
 	case resp.Superseded:
 		return MountReceipt{}, &Error{Invalid, ErrMountSuperseded}
-	case resp.KeepsLimit != m.KeepsLimit:
-		return MountReceipt{}, errLimitIgnored
 	}
 	return MountReceipt{Unconfirmed: resp.Unconfirmed}, nil
 }
@@ -157,8 +155,6 @@ func IsMountRefusal(err error) bool {
 	}
 	return CodeOf(err) == Invalid || CodeOf(err) == OutOfWindow
 }
-
-var errLimitIgnored = Errorf(Invalid, "a mount that keeps its limit as a primary requires release 0.7 or later on all nodes")
 
 func (u MountUsage) toWire() *pb.MountUsage {
 	if u == (MountUsage{}) {
@@ -213,8 +209,6 @@ func (c *Client) AwaitMountStored(ctx context.Context, m Mount) error {
 			return err
 		case resp.NoStore:
 			return &Error{Invalid, ErrNoObjectStore}
-		case resp.NextLsn != req.NextLsn:
-			return errLimitIgnored
 		case resp.Unstored == "":
 			return nil
 		default:
@@ -236,10 +230,6 @@ func (c *Client) callForMount(ctx context.Context, m Mount, call mountCall) (*pb
 	}
 	return firstOf(c, ctx, nodes, mountPatience, func(ctx context.Context, n *node) (*pb.MountResponse, error) {
 		resp, err := call(ctx, pb.NewAdminServiceClient(n.conn))
-		err = fromGRPC(n.address, err)
-		if errors.Is(err, errUnsupported) {
-			return nil, Errorf(Invalid, "a mount requires release 0.5 or later on all nodes; upgrade node %s", n.address)
-		}
-		return resp, err
+		return resp, fromGRPC(n.address, err)
 	})
 }

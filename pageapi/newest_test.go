@@ -3,10 +3,8 @@ package pageapi
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"math/rand/v2"
-	"net"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -17,12 +15,10 @@ import (
 	"google.golang.org/grpc"
 
 	"everpage/cluster/link"
-	"everpage/cluster/pki"
 	"everpage/cluster/placement"
 	"everpage/deploy/test/randtest"
 	"everpage/deploy/test/sim/simnet"
 	pb "everpage/pageapi/pagepb/everpage/v1"
-	"everpage/pageapi/quota"
 	"everpage/wal/pg"
 )
 
@@ -91,8 +87,8 @@ func (n *modelNode) Resolve(context.Context, Target) (*Resolution, error) {
 	return &Resolution{Branch: n.at.Branch, LSN: n.at.LSN}, nil
 }
 
-// newWALModel starts nodes, of which the first ones feed the others. Those that older lists answer only through gRPC.
-func newWALModel(t *testing.T, nodes int, older ...int) *walModel {
+// newWALModel starts nodes, of which the first ones feed the others.
+func newWALModel(t *testing.T, nodes int) *walModel {
 	m := &walModel{network: simnet.New(), primary: Position{Branch: 1, LSN: 1000}}
 	m.shardMap = &placement.Map{Epoch: 1, SegmentBlocks: 16, Replicas: [][]int{{0}}}
 	for i := range nodes {
@@ -104,10 +100,7 @@ func newWALModel(t *testing.T, nodes int, older ...int) *walModel {
 		m.shardMap.Nodes = append(m.shardMap.Nodes, placement.Node{Name: n.ip, Address: n.address()})
 		m.network.Delay(n.ip, modelClient, time.Duration(1+i%3)*time.Millisecond)
 		pages := NewServer(n)
-		options := ServerOptionsWith(t.Context(), pages, quota.New(DefaultLimits()), open{}, func(pki.Identity, net.Addr, string, error) {})
-		if slices.Contains(older, i) {
-			options = ServerOptions()
-		}
+		options := OpenOptions(t.Context(), pages)
 		server := grpc.NewServer(append(options, grpc.ChainUnaryInterceptor(m.countCall))...)
 		pb.RegisterPageServiceServer(server, pages)
 		l, err := m.network.Host(n.ip).Listen("tcp", n.address())
@@ -203,28 +196,26 @@ func (m *walModel) checkRead(t *testing.T, c *Client, patience time.Duration) {
 
 func TestCollidingReadersSeeWhatAnyNodeHad(t *testing.T) {
 	seed := randtest.Seed(t)
-	for _, older := range [][]int{nil, {1, 5}} {
-		synctest.Test(t, func(t *testing.T) {
-			m := newWALModel(t, 7, older...)
-			clients := []*Client{m.client(t), m.client(t)}
-			end := time.Now().Add(5 * time.Second)
-			var readers sync.WaitGroup
-			for i := range 8 {
-				readers.Go(func() {
-					random := rand.New(rand.NewPCG(seed, uint64(i+1)))
-					for time.Now().Before(end) && !t.Failed() {
-						m.checkRead(t, clients[i%2], time.Duration(random.IntN(30_000))*time.Microsecond)
-						time.Sleep(time.Duration(random.IntN(20_000)) * time.Microsecond)
-					}
-				})
-			}
-			for random := rand.New(rand.NewPCG(seed, 0)); time.Now().Before(end); {
-				m.step(random)
-				time.Sleep(2 * time.Millisecond)
-			}
-			readers.Wait()
-		})
-	}
+	synctest.Test(t, func(t *testing.T) {
+		m := newWALModel(t, 7)
+		clients := []*Client{m.client(t), m.client(t)}
+		end := time.Now().Add(5 * time.Second)
+		var readers sync.WaitGroup
+		for i := range 8 {
+			readers.Go(func() {
+				random := rand.New(rand.NewPCG(seed, uint64(i+1)))
+				for time.Now().Before(end) && !t.Failed() {
+					m.checkRead(t, clients[i%2], time.Duration(random.IntN(30_000))*time.Microsecond)
+					time.Sleep(time.Duration(random.IntN(20_000)) * time.Microsecond)
+				}
+			})
+		}
+		for random := rand.New(rand.NewPCG(seed, 0)); time.Now().Before(end); {
+			m.step(random)
+			time.Sleep(2 * time.Millisecond)
+		}
+		readers.Wait()
+	})
 }
 
 func TestReadersShareQuestionsToTheFeeders(t *testing.T) {
@@ -297,15 +288,5 @@ func TestReportOnTheWire(t *testing.T) {
 				t.Errorf("%x is accepted", bad)
 			}
 		}
-	}
-
-	var refusal pagesAnswer // an older node takes the question for a read
-	NewServer(&fakePages{}).answer(t.Context(), &query{}, &refusal, nil)
-	b, err := refusal.appendFrame(nil)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if _, err := parseReport("ours", question, b); !errors.Is(err, errUnsupported) {
-		t.Errorf("the refusal of an older node: %v", err)
 	}
 }

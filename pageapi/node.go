@@ -2,8 +2,6 @@ package pageapi
 
 import (
 	"context"
-	"errors"
-	"io"
 	"math"
 	"net"
 	"slices"
@@ -16,7 +14,6 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/keepalive"
 
-	"everpage/pageapi/frames"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal/pg"
 )
@@ -32,14 +29,12 @@ type node struct {
 	dial  func(context.Context, string) (net.Conn, error)
 	async func(func()) bool // runs beside, until the client is closed
 	lanes [2]lane           // for few and for many pages: short answers don't wait for long ones
-	older atomic.Bool       // it reads pages by gRPC only
 
 	dials      atomic.Uint64 // connections that were opened to it
 	confirmed  atomic.Pointer[confirmation]
 	membership atomic.Pointer[membership]
 
-	refusedAtDial atomic.Uint64           // dials when it turned out not to know questions
-	promise       atomic.Pointer[promise] // its last one
+	promise atomic.Pointer[promise] // its last one
 
 	suspect atomic.Bool  // it did not answer, and a probe is waiting until it does
 	waiting atomic.Int32 // requests of pages under way
@@ -211,12 +206,11 @@ func (n *node) patience(pages int) time.Duration {
 	return min(hedgeMost, max(hedgeLeast, time.Duration(s.p95*float64(time.Second))))
 }
 
-// pageStream reads pages of a node, one request at a time. A node of an older release is read through a GetPages stream, which the first request opens.
+// pageStream reads pages of a node, one request at a time.
 type pageStream struct {
 	n      *node
 	ctx    context.Context
 	cancel context.CancelFunc
-	stream grpc.BidiStreamingClient[pb.GetPagesRequest, pb.GetPagesResponse]
 	lastID uint64
 	reused bool // the last request went over a connection that was there before
 	answer pagesAnswer
@@ -243,9 +237,8 @@ func (n *node) giveBack(s *pageStream) {
 	}
 }
 
-// dropIdle is for a node that may have started again, as another release.
+// dropIdle is for a node that may have started again.
 func (n *node) dropIdle() {
-	n.older.Store(false)
 	for {
 		select {
 		case s := <-n.idle:
@@ -254,34 +247,4 @@ func (n *node) dropIdle() {
 			return
 		}
 	}
-}
-
-// exchange sends a query and receives the response into s.answer. An error is that of the connection, and names the node.
-func (s *pageStream) exchange(q *query, dst []byte) error {
-	s.reused = s.lastID != 0
-	s.lastID++
-	if !s.n.older.Load() {
-		if err := s.framed(q, dst); !errors.Is(err, frames.ErrOther) {
-			return err
-		}
-		s.n.older.Store(true)
-	}
-	return fromGRPC(s.n.address, s.exchangeGRPC(q, dst))
-}
-
-// exchangeGRPC is exchange for nodes that do not support frames.
-func (s *pageStream) exchangeGRPC(q *query, dst []byte) (err error) {
-	if s.stream == nil {
-		if s.stream, err = s.n.pages.GetPages(s.ctx); err != nil {
-			return err
-		}
-	}
-	if err := s.stream.Send(q.request(s.lastID)); err != nil && !errors.Is(err, io.EOF) {
-		return err
-	}
-	resp, err := s.stream.Recv() // if Send returned EOF, this says why the stream ended
-	if err == nil {
-		s.answer.fromWire(resp, dst)
-	}
-	return err
 }

@@ -5,9 +5,6 @@ import (
 	"slices"
 	"time"
 
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
-
 	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal/pg"
 )
@@ -79,9 +76,6 @@ func (c *Client) Notable(ctx context.Context, at Position, after pg.LSN, minRows
 		call, cancel := context.WithTimeout(ctx, notableTimeout)
 		resp, err := admin.ListNotable(call, req)
 		cancel()
-		if status.Code(err) == codes.Unimplemented {
-			return nil, Errorf(Invalid, "node %s runs an older release, which takes no notes of transactions; upgrade it, or connect to another node", address)
-		}
 		if err != nil {
 			return nil, fromGRPC(address, err)
 		}

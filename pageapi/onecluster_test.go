@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"everpage/cluster/placement"
+	"everpage/cluster/placement/placementtest"
 	"everpage/wal/pg"
 )
 
@@ -20,7 +21,7 @@ func ownNodes(t *testing.T) ([]*fakeNode, *placement.Map) {
 	for _, n := range nodes {
 		n.become(t, ownCluster, 1, m)
 	}
-	return nodes, placement.Single(m.Nodes[0], 64, 16)
+	return nodes, placementtest.Single(m.Nodes[0], 64, 16)
 }
 
 func TestSeedsOfTwoClusters(t *testing.T) {

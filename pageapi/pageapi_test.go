@@ -1,10 +1,12 @@
 package pageapi
 
 import (
+	"bytes"
 	"context"
 	"encoding/binary"
 	"errors"
 	"net"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -14,11 +16,10 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/mem"
 
-	"everpage/cluster/pki"
 	"everpage/cluster/placement"
+	"everpage/cluster/placement/placementtest"
 	"everpage/pageapi/datadir"
 	pb "everpage/pageapi/pagepb/everpage/v1"
-	"everpage/pageapi/quota"
 	"everpage/wal/pg"
 )
 
@@ -228,11 +229,11 @@ func (f *fakePages) State(context.Context, Position, bool) (*ClusterState, error
 	return &ClusterState{LSN: 1000, Cluster: c, Damage: damage, TimelineHistory: []byte("h")}, nil
 }
 
-// serve runs a page service over the fake on loopback. wrap, where set, may change answers.
-func serve(t *testing.T, wrap func(*pagesAnswer)) (*fakePages, *Client) {
+// serve runs a page service over the fake on loopback.
+func serve(t *testing.T) (*fakePages, *Client) {
 	t.Helper()
-	n := newFakeNode(t, wrap)
-	n.shardMap.Store(placement.Single(placement.Node{Name: "n", Address: n.address}, 64, 16))
+	n := newFakeNode(t)
+	n.shardMap.Store(placementtest.Single(placement.Node{Name: "n", Address: n.address}, 64, 16))
 	return &n.fakePages, newTestClient(t, n.address)
 }
 
@@ -261,6 +262,8 @@ type connections struct {
 	net.Listener
 	mu   sync.Mutex
 	list []net.Conn
+
+	damaging atomic.Bool // see damagingConn
 }
 
 func (l *connections) Accept() (net.Conn, error) {
@@ -268,6 +271,9 @@ func (l *connections) Accept() (net.Conn, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.list = append(l.list, c)
+	if err == nil && l.damaging.Load() {
+		return damagingConn{c}, nil
+	}
 	return c, err
 }
 
@@ -282,14 +288,14 @@ func (l *connections) cut() {
 	}
 }
 
-func newFakeNode(t testing.TB, wrap func(*pagesAnswer)) *fakeNode {
+func newFakeNode(t testing.TB) *fakeNode {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
 	n := &fakeNode{address: l.Addr().String()}
-	n.start(l, wrap)
+	n.start(l)
 	t.Cleanup(func() {
 		if c := n.hung.Swap(nil); c != nil {
 			close(*c)
@@ -299,15 +305,10 @@ func newFakeNode(t testing.TB, wrap func(*pagesAnswer)) *fakeNode {
 	return n
 }
 
-func (n *fakeNode) start(l net.Listener, wrap func(*pagesAnswer)) {
+func (n *fakeNode) start(l net.Listener) {
 	server := NewServer(&n.fakePages).WithCluster(n.cluster)
 	ctx, end := context.WithCancel(context.Background())
-	opts := ServerOptionsWith(ctx, server, quota.New(DefaultLimits()), open{}, func(pki.Identity, net.Addr, string, error) {})
-	if wrap != nil { // as a node of an older release, too
-		opts = append(ServerOptions(), grpc.StreamInterceptor(func(srv any, ss grpc.ServerStream, _ *grpc.StreamServerInfo, handler grpc.StreamHandler) error {
-			return handler(srv, &tampering{ss, wrap})
-		}))
-	}
+	opts := OpenOptions(ctx, server)
 	n.server, n.end, n.conns = grpc.NewServer(opts...), end, &connections{Listener: l}
 	pb.RegisterPageServiceServer(n.server, server)
 	n.served.Go(func() { n.server.Serve(n.conns) })
@@ -327,21 +328,20 @@ func (n *fakeNode) stop() {
 	n.hung.Store(&c)
 }
 
-type tampering struct {
-	grpc.ServerStream
-	wrap func(*pagesAnswer)
-}
+// damagingConn flips a bit in each write that has a page.
+type damagingConn struct{ net.Conn }
 
-func (s *tampering) SendMsg(m any) error {
-	if r, ok := m.(*pagesAnswer); ok {
-		s.wrap(r)
+func (c damagingConn) Write(b []byte) (int, error) {
+	if len(b) >= pg.BlockSize {
+		b = bytes.Clone(b)
+		b[5000] ^= 4
 	}
-	return s.ServerStream.SendMsg(m)
+	return c.Conn.Write(b)
 }
 
 // A batch goes over shards and over what one request may carry, and comes back in order, all of one LSN.
 func TestPagesOfManyShardsComeBackInOrder(t *testing.T) {
-	_, c := serve(t, nil)
+	_, c := serve(t)
 	if _, err := c.Map(t.Context()); err != nil {
 		t.Fatal(err)
 	}
@@ -363,7 +363,7 @@ func TestPagesOfManyShardsComeBackInOrder(t *testing.T) {
 }
 
 func TestErrorsKeepTheirCode(t *testing.T) {
-	_, c := serve(t, nil)
+	_, c := serve(t)
 	page := make([]byte, pg.BlockSize)
 	_, err := c.Pages(t.Context(), Position{}, testRel, []pg.BlockNumber{1000}, page)
 	if CodeOf(err) != NotFound {
@@ -383,7 +383,7 @@ func TestErrorsKeepTheirCode(t *testing.T) {
 }
 
 func TestWrongOwnerIsFollowed(t *testing.T) {
-	f, c := serve(t, nil)
+	f, c := serve(t)
 	f.refuse.Store(2)
 	page := make([]byte, pg.BlockSize)
 	if _, err := c.Pages(t.Context(), Position{}, testRel, []pg.BlockNumber{7}, page); err != nil {
@@ -400,38 +400,47 @@ func TestWrongOwnerIsFollowed(t *testing.T) {
 
 // Whatever is answered in place of what was asked for must be noticed.
 func TestAnswersOfSomethingElseAreRefused(t *testing.T) {
-	for name, tamper := range map[string]func(*pagesAnswer){
-		"a flipped bit":    func(r *pagesAnswer) { r.pages.ReadOnlyData()[4000] ^= 1 },
-		"another block":    func(r *pagesAnswer) { r.blocks = []uint32{8} },
-		"another request":  func(r *pagesAnswer) { r.id++ },
-		"another relation": func(r *pagesAnswer) { r.rel.Rel++ },
-		"another LSN":      func(r *pagesAnswer) { r.lsn-- },
-		"fewer pages": func(r *pagesAnswer) {
-			whole := r.pages
-			r.pages = mem.SliceBuffer(make([]byte, 100))
-			whole.Free()
-		},
-		"more pages": func(r *pagesAnswer) {
-			whole := r.pages
-			r.pages = mem.SliceBuffer(make([]byte, 2*pg.BlockSize))
-			whole.Free()
-		},
-		"no pages":           func(r *pagesAnswer) { r.drop() },
-		"no checksum":        func(r *pagesAnswer) { r.checksum = 0 },
-		"content of another": func(r *pagesAnswer) { binary.LittleEndian.PutUint32(r.pages.ReadOnlyData()[100:], 8) },
+	_, c := serve(t)
+	asked := query{at: Position{LSN: 500}, rel: testRel, blocks: []pg.BlockNumber{7}}
+	// answer returns the frame for a query that differs from the asked one.
+	answer := func(change func(*query)) []byte {
+		q := asked
+		change(&q)
+		pages := make([]byte, len(q.blocks)*pg.BlockSize)
+		a := pagesAnswer{lsn: q.at.LSN, checksum: pagesChecksum(q.source, q.at, q.rel, q.blocks, pages), pages: mem.SliceBuffer(pages)}
+		head, err := a.appendFrame(nil)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return append(head, pages...)
+	}
+	right := answer(func(*query) {})
+	flipped := slices.Clone(right)
+	flipped[4000] ^= 1
+	for name, frame := range map[string][]byte{
+		"right":            right,
+		"a flipped bit":    flipped,
+		"a short page":     right[:answerHead+100],
+		"no pages":         right[:answerHead],
+		"more pages":       answer(func(q *query) { q.blocks = []pg.BlockNumber{7, 8} }),
+		"another block":    answer(func(q *query) { q.blocks = []pg.BlockNumber{8} }),
+		"another relation": answer(func(q *query) { q.rel.Rel++ }),
+		"another LSN":      answer(func(q *query) { q.at.LSN-- }),
+		"another lineage":  answer(func(q *query) { q.at.Branch++ }),
 	} {
-		t.Run(name, func(t *testing.T) {
-			_, c := serve(t, tamper)
-			page := make([]byte, pg.BlockSize)
-			if _, err := c.Pages(t.Context(), Position{LSN: 500}, testRel, []pg.BlockNumber{7}, page); CodeOf(err) != Corrupt {
-				t.Errorf("not refused: %v", err)
-			}
-		})
+		var a pagesAnswer
+		if err := a.parseFrame(frame, 1, &asked, make([]byte, pg.BlockSize)); err != nil {
+			t.Fatal(err)
+		}
+		_, err := c.verify(&node{readable: map[uint32]pg.LSN{}}, &asked, 1, &a)
+		if refused := CodeOf(err) == Corrupt; refused != (name != "right") {
+			t.Errorf("%s: %v", name, err)
+		}
 	}
 }
 
 func TestCancelledReadsEndAtOnce(t *testing.T) {
-	_, c := serve(t, nil)
+	_, c := serve(t)
 	if _, err := c.Map(t.Context()); err != nil {
 		t.Fatal(err)
 	}
@@ -448,7 +457,7 @@ func TestCancelledReadsEndAtOnce(t *testing.T) {
 }
 
 func TestClusterStateGoesOverTheWire(t *testing.T) {
-	f, _ := serve(t, nil)
+	f, _ := serve(t)
 	want, _ := f.State(t.Context(), Position{}, true)
 	w, err := stateToWire(want)
 	if err != nil {

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"everpage/cluster/placement"
+	"everpage/cluster/placement/placementtest"
 	"everpage/wal/pg"
 )
 
@@ -239,8 +240,8 @@ func TestCallPolicy(t *testing.T) {
 
 // A Reader waits for a node that is down, even before the client has a shard map. Client.Pages does not.
 func TestReaderWaitsOutAnOutage(t *testing.T) {
-	n := newFakeNode(t, nil)
-	n.shardMap.Store(placement.Single(placement.Node{Name: "n", Address: n.address}, 64, 16))
+	n := newFakeNode(t)
+	n.shardMap.Store(placementtest.Single(placement.Node{Name: "n", Address: n.address}, 64, 16))
 	c, at := newTestClient(t, n.address), Position{Branch: 1, LSN: 500}
 	for range 2 {
 		n.kill()
@@ -254,7 +255,7 @@ func TestReaderWaitsOutAnOutage(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		n.start(l, nil)
+		n.start(l)
 		if err := <-done; err != nil {
 			t.Errorf("the reader failed: %v", err)
 		}

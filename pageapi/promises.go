@@ -61,7 +61,7 @@ func splitByPromise(nodes []*node, branch uint32) (needed []*node, promises []*p
 		if p == nil || !p.holdsAt(now) || (branch != 0 && branch != p.Branch) {
 			return false
 		}
-		return slices.ContainsFunc(nodes, func(n *node) bool { return n.address == p.Feeder && n.takesQuestions() })
+		return slices.ContainsFunc(nodes, func(n *node) bool { return n.address == p.Feeder })
 	}
 	for _, n := range nodes {
 		if p := n.promise.Load(); usable(p) {

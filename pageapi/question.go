@@ -4,18 +4,16 @@ package pageapi
 // and optionally its reach, which is how far it has a lineage. They are a shortcut for GetShardMap and ResolveTarget.
 // Whenever a question gets no valid answer, the client makes the gRPC call, which explains errors and handles strangers.
 //
-// A question is a page request without blocks, with flagQuestion. Nodes of older releases refuse that as Invalid.
+// A question is a page request without blocks, with flagQuestion.
 
 import (
 	"context"
 	"encoding/binary"
-	"errors"
 	"time"
 
 	"github.com/cespare/xxhash/v2"
 
 	"everpage/pageapi/access"
-	"everpage/pageapi/frames"
 	"everpage/wal/pg"
 )
 
@@ -77,14 +75,9 @@ func (r report) encode(cluster string, question []byte) []byte {
 	return le.AppendUint64(b, reportChecksum(cluster, question, b))
 }
 
-// parseReport returns errUnsupported for the refusal of a node that does not know questions.
 func parseReport(cluster string, question, b []byte) (report, error) {
 	le := binary.LittleEndian
 	if len(b) < reportHead+reportTail || le.Uint32(b) != answerReport {
-		var refusal pagesAnswer
-		if refusal.parseFrame(b, 0, &query{}, nil) == nil && refusal.status.GetCode() == Invalid {
-			return report{}, errUnsupported
-		}
 		return report{}, errAnswer
 	}
 	body := b[:len(b)-reportTail]
@@ -151,26 +144,17 @@ func (f *framed) awaitReport(ctx context.Context, question []byte, source string
 	})
 }
 
-// takesQuestions is false for a node of an older release, until a new connection may lead to an upgraded one.
-func (n *node) takesQuestions() bool {
-	refused := n.refusedAtDial.Load()
-	return refused == 0 || refused != n.dials.Load()
-}
-
 // question asks a node, and fetches its shard map if that or its main is news. flags is flagReach or 0. Without ok, the
 // caller must use gRPC.
 func (c *Client) question(ctx context.Context, n *node, flags byte, branch uint32) (_ Reach, ok bool) {
 	source := c.source.Load()
-	if source.name == "" || c.shardMap.Load() == nil || !n.takesQuestions() {
+	if source.name == "" || c.shardMap.Load() == nil {
 		return Reach{}, false
 	}
-	q := query{at: Position{Branch: branch}, source: source.name, older: source.name == DefaultSource && !source.confirmed}
+	q := query{at: Position{Branch: branch}, source: source.name}
 	question := q.append(make([]byte, 0, requestHead+len(q.source)+3))
 	question[requestFlags] |= flagQuestion | flags
 	r, err := n.exchangeQuestion(ctx, c.clusterID(), question)
-	if errors.Is(err, errUnsupported) || errors.Is(err, frames.ErrOther) {
-		n.refusedAtDial.Store(n.dials.Load())
-	}
 	if err == nil && c.isNews(r) {
 		_, err = c.fetchMap(ctx, n)
 	}

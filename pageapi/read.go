@@ -9,7 +9,6 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"everpage/cluster/placement"
-	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal/pg"
 )
 
@@ -137,9 +136,7 @@ type query struct {
 	dst    []byte
 	epoch  uint64 // of the map by which it was routed
 	wait   time.Duration
-	source string // empty: the request names none
-	// older is set on a client whose nodes may be of an older release, which would take the name for blocks.
-	older  bool
+	source string     // empty: the request names none
 	accept acceptFunc // nil accepts all
 
 	answeredBy *node // set once the read has succeeded
@@ -147,7 +144,7 @@ type query struct {
 
 // query returns a read of this source.
 func (s *chosenSource) query(at Position, rel pg.RelFork, blocks []pg.BlockNumber, dst []byte) query {
-	return query{at: at, rel: rel, blocks: blocks, dst: dst, source: s.name, older: s.name == DefaultSource && !s.confirmed}
+	return query{at: at, rel: rel, blocks: blocks, dst: dst, source: s.name}
 }
 
 // acceptFunc reports whether a page has the contents that the caller expects.
@@ -155,12 +152,6 @@ type acceptFunc func(page []byte) bool
 
 func (q *query) String() string {
 	return fmt.Sprintf("%s block %d at %s", q.rel, q.blocks[0], q.at.LSN)
-}
-
-func (q *query) request(id uint64) *pb.GetPagesRequest {
-	return &pb.GetPagesRequest{
-		Id: id, At: positionToWire(q.at), Rel: RelToWire(q.rel), Blocks: q.blocks, MapEpoch: q.epoch, TimeoutMs: uint32(q.wait.Milliseconds()),
-	}
 }
 
 // verify checks a response against its request.

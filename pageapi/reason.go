@@ -13,12 +13,11 @@ type Reason = pb.Reason
 
 // Reasons, as documented in types.proto.
 const (
-	UnspecifiedReason = pb.Reason_REASON_UNSPECIFIED
-	OtherReason       = pb.Reason_REASON_OTHER
-	ObjectMissing     = pb.Reason_REASON_OBJECT_MISSING
-	ArchiveGap        = pb.Reason_REASON_ARCHIVE_GAP
-	LoginRefused      = pb.Reason_REASON_LOGIN_REFUSED
-	OtherSystem       = pb.Reason_REASON_OTHER_SYSTEM
+	OtherReason   = pb.Reason_REASON_OTHER
+	ObjectMissing = pb.Reason_REASON_OBJECT_MISSING
+	ArchiveGap    = pb.Reason_REASON_ARCHIVE_GAP
+	LoginRefused  = pb.Reason_REASON_LOGIN_REFUSED
+	OtherSystem   = pb.Reason_REASON_OTHER_SYSTEM
 )
 
 type reasonError struct {
@@ -37,8 +36,7 @@ type storeError interface {
 // WithReason adds a reason to an error, without a change to its text.
 func WithReason(reason Reason, err error) error { return &reasonError{err, reason} }
 
-// ReasonOf returns the reason of an error. That is UnspecifiedReason only if an older node has sent it, so that its text is
-// all that is known.
+// ReasonOf returns the reason of an error.
 func ReasonOf(err error) Reason {
 	if e, ok := errors.AsType[*reasonError](err); ok {
 		return e.reason
@@ -64,5 +62,5 @@ func reasonOfStatus(s *status.Status) Reason {
 			return d.Reason
 		}
 	}
-	return UnspecifiedReason
+	return OtherReason
 }

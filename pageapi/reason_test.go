@@ -4,11 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"testing"
-
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
-
-	pb "everpage/pageapi/pagepb/everpage/v1"
 )
 
 type missingObject struct{ error }
@@ -25,11 +20,6 @@ func TestReasonsCrossTheWire(t *testing.T) {
 			if ReasonOf(got) != want || CodeOf(got) != CodeOf(err) {
 				t.Errorf("%q arrives by a %s with %v and %v", err, way, ReasonOf(got), CodeOf(got))
 			}
-		}
-	}
-	for _, older := range []error{fromGRPC("a:1", status.Error(codes.Internal, "text")), errorOf(&pb.Status{Code: Internal})} {
-		if got := ReasonOf(older); got != UnspecifiedReason {
-			t.Errorf("the error of an older node has %v", got)
 		}
 	}
 }

@@ -17,6 +17,7 @@ import (
 
 	"everpage/cluster/pki"
 	"everpage/cluster/placement"
+	"everpage/cluster/placement/placementtest"
 	"everpage/deploy/test/pgtest"
 	"everpage/pageapi/datadir"
 	pb "everpage/pageapi/pagepb/everpage/v1"
@@ -30,7 +31,7 @@ func newCluster(t *testing.T, n int) ([]*fakeNode, *placement.Map) {
 	m := &placement.Map{Epoch: 5, SegmentBlocks: 16}
 	var nodes []*fakeNode
 	for i := range n {
-		f := newFakeNode(t, nil)
+		f := newFakeNode(t)
 		nodes = append(nodes, f)
 		m.Nodes = append(m.Nodes, placement.Node{Name: fmt.Sprint("n", i), Address: f.address})
 	}
@@ -631,8 +632,8 @@ func TestChunksWithReplicasOfTheirOwn(t *testing.T) {
 
 // A page that the caller rejects is requested from another replica.
 func TestARejectedPageIsReplacedByAnotherReplicas(t *testing.T) {
-	a, b := newFakeNode(t, nil), newFakeNode(t, nil)
-	m := placement.Single(placement.Node{Name: "a", Address: a.address}, 64, 16)
+	a, b := newFakeNode(t), newFakeNode(t)
+	m := placementtest.Single(placement.Node{Name: "a", Address: a.address}, 64, 16)
 	m.Nodes = append(m.Nodes, placement.Node{Name: "b", Address: b.address})
 	for i := range m.Replicas {
 		m.Replicas[i] = []int{0, 1}
@@ -653,13 +654,10 @@ func TestARejectedPageIsReplacedByAnotherReplicas(t *testing.T) {
 
 // Damage on the way from one replica is noticed, and another one asked.
 func TestADamagedAnswerIsReplacedByAnotherReplicas(t *testing.T) {
-	bad := newFakeNode(t, func(a *pagesAnswer) {
-		if a.pages != nil {
-			a.pages.ReadOnlyData()[5000] ^= 4
-		}
-	})
-	good := newFakeNode(t, nil)
-	m := placement.Single(placement.Node{Name: "bad", Address: bad.address}, 64, 16)
+	bad := newFakeNode(t)
+	bad.conns.damaging.Store(true)
+	good := newFakeNode(t)
+	m := placementtest.Single(placement.Node{Name: "bad", Address: bad.address}, 64, 16)
 	m.Nodes = append(m.Nodes, placement.Node{Name: "good", Address: good.address})
 	for i := range m.Replicas {
 		m.Replicas[i] = []int{0, 1}
@@ -781,7 +779,7 @@ func TestOtherAnswersAreVerifiedToo(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	s := grpc.NewServer(append(ServerOptions(),
+	s := grpc.NewServer(append(OpenOptions(t.Context(), nil),
 		grpc.UnaryInterceptor(func(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
 			resp, err := handler(ctx, req)
 			if unaryChange != nil && err == nil {
@@ -795,7 +793,7 @@ func TestOtherAnswersAreVerifiedToo(t *testing.T) {
 			}
 			return handler(srv, &changedStream{ServerStream: ss, change: streamChange})
 		}))...)
-	f.shardMap.Store(placement.Single(placement.Node{Name: "n", Address: l.Addr().String()}, 64, 16))
+	f.shardMap.Store(placementtest.Single(placement.Node{Name: "n", Address: l.Addr().String()}, 64, 16))
 	pb.RegisterPageServiceServer(s, NewServer(f))
 	var served sync.WaitGroup
 	served.Go(func() { s.Serve(l) })
@@ -855,12 +853,12 @@ func TestAServerThatHasEnoughRefuses(t *testing.T) {
 		t.Fatal(err)
 	}
 	pages := NewServer(f)
-	s := grpc.NewServer(ServerOptionsWith(t.Context(), pages, q, open{}, func(pki.Identity, net.Addr, string, error) {})...)
+	s := grpc.NewServer(ServerOptions(t.Context(), pages, q, open{}, func(pki.Identity, net.Addr, string, error) {})...)
 	pb.RegisterPageServiceServer(s, pages)
 	var served sync.WaitGroup
 	served.Go(func() { s.Serve(l) })
 	t.Cleanup(func() { s.Stop(); served.Wait() })
-	f.shardMap.Store(placement.Single(placement.Node{Name: "n", Address: l.Addr().String()}, 64, 16))
+	f.shardMap.Store(placementtest.Single(placement.Node{Name: "n", Address: l.Addr().String()}, 64, 16))
 	c := newTestClient(t, l.Addr().String())
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
@@ -904,12 +902,12 @@ func TestLeases(t *testing.T) {
 		t.Fatal(err)
 	}
 	leases := &fakeLeases{}
-	s := grpc.NewServer(ServerOptions()...)
+	s := grpc.NewServer(OpenOptions(t.Context(), nil)...)
 	pb.RegisterPageServiceServer(s, NewServer(f).WithLeases(leases))
 	var served sync.WaitGroup
 	served.Go(func() { s.Serve(l) })
 	t.Cleanup(func() { s.Stop(); served.Wait() })
-	f.shardMap.Store(placement.Single(placement.Node{Name: "n", Address: l.Addr().String()}, 64, 16))
+	f.shardMap.Store(placementtest.Single(placement.Node{Name: "n", Address: l.Addr().String()}, 64, 16))
 	c := newTestClient(t, l.Addr().String())
 	got, err := c.Lease(t.Context(), Lease{Pos: Position{Branch: 2, LSN: 300}, Holder: "clone x"}, time.Minute)
 	if err != nil || got.ID != 77 || got.Expires.Unix() != 1_900_000_060 || leases.got.Pos != (Position{Branch: 2, LSN: 300}) || leases.got.Holder != "clone x" {
@@ -918,7 +916,7 @@ func TestLeases(t *testing.T) {
 	if _, err := c.Lease(t.Context(), Lease{}, 0); CodeOf(err) != Invalid {
 		t.Errorf("ending no lease: %v", err)
 	}
-	_, plain := serve(t, nil)
+	_, plain := serve(t)
 	if _, err := plain.Lease(t.Context(), Lease{Pos: Position{Branch: 2, LSN: 300}}, time.Minute); CodeOf(err) != Invalid {
 		t.Errorf("a node without leases: %v", err)
 	}

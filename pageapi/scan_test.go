@@ -11,6 +11,7 @@ import (
 	"google.golang.org/grpc"
 
 	"everpage/cluster/placement"
+	"everpage/cluster/placement/placementtest"
 	"everpage/pageapi/datadir"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal/pg"
@@ -58,13 +59,16 @@ func scanned(t *testing.T, f *brokenPages) (rels []pg.Oid, bytes int64, err erro
 	if err != nil {
 		t.Fatal(err)
 	}
-	f.shardMap.Store(placement.Single(placement.Node{Name: "n", Address: l.Addr().String()}, 64, 16))
-	server := grpc.NewServer(ServerOptions()...)
-	pb.RegisterPageServiceServer(server, NewServer(f))
+	f.shardMap.Store(placementtest.Single(placement.Node{Name: "n", Address: l.Addr().String()}, 64, 16))
+	ctx, cancel := context.WithCancel(t.Context())
+	pages := NewServer(f)
+	server := grpc.NewServer(OpenOptions(ctx, pages)...)
+	pb.RegisterPageServiceServer(server, pages)
 	var served sync.WaitGroup
 	served.Go(func() { server.Serve(l) })
 	defer served.Wait()
 	defer server.Stop()
+	defer cancel()
 	c := newTestClient(t, l.Addr().String())
 	s, err := c.Snapshot(t.Context(), Position{})
 	if err != nil {

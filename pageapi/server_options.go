@@ -18,15 +18,10 @@ import (
 	"everpage/wal/pg"
 )
 
-// ServerOptions returns the options that a gRPC server needs to host a [Server]. They apply no access control.
-func ServerOptions() []grpc.ServerOption {
-	return ServerOptionsWith(context.Background(), nil, quota.New(DefaultLimits()), open{}, func(pki.Identity, net.Addr, string, error) {})
-}
-
-// ServerOptionsWith is like [ServerOptions], but door authenticates the clients and q limits them. If pages is not nil,
+// ServerOptions returns the options of a gRPC server whose clients door authenticates, and q limits. If pages is not nil,
 // it also serves frame protocol connections, and ctx must be done before the gRPC server can be stopped. audit is
 // called for each denied call, and for each mutating call whether or not it succeeds.
-func ServerOptionsWith(ctx context.Context, pages *Server, q *quota.Quota, door Door, audit func(who pki.Identity, from net.Addr, method string, err error)) []grpc.ServerOption {
+func ServerOptions(ctx context.Context, pages *Server, q *quota.Quota, door Door, audit func(who pki.Identity, from net.Addr, method string, err error)) []grpc.ServerOption {
 	l := &limiter{ctx: ctx, pages: pages, q: q, door: door, audit: audit}
 	return append(l.options(),
 		grpc.ForceServerCodecV2(meteredCodec{encoding.GetCodecV2(proto.Name), l}),

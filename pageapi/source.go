@@ -25,8 +25,7 @@ const DefaultSource = "default"
 
 // chosenSource is the source that a client reads.
 type chosenSource struct {
-	name      string // empty until the caller or a node has named one
-	confirmed bool   // the last shard map named it, so all nodes know of sources
+	name string // empty until the caller or a node has named one
 }
 
 // UseSource directs all of the client's calls to one source, and must precede them. Without it, the client keeps the
@@ -36,13 +35,11 @@ func (c *Client) UseSource(name string) { c.source.Store(&chosenSource{name: nam
 // Source returns the name of the client's source. It is empty while neither UseSource nor a node has named one.
 func (c *Client) Source() string { return c.source.Load().name }
 
-// adoptSource checks which source a shard map is of. A node of an older release ignores SourceHeader and names none.
+// adoptSource checks which source a shard map is of.
 func (c *Client) adoptSource(from *node, w *pb.GetShardMapResponse) error {
-	told := chosenSource{cmp.Or(w.Source, DefaultSource), w.Source != ""}
+	told := chosenSource{cmp.Or(w.Source, DefaultSource)}
 	for {
 		switch have := c.source.Load(); {
-		case have.name != "" && have.name != told.name && !told.confirmed:
-			return Errorf(NotFound, "source %q does not exist: node %s does not support multiple sources", have.name, from.address)
 		case have.name != "" && have.name != told.name:
 			return Errorf(Unavailable, "node %s responded for source %q instead of %q", from.address, told.name, have.name)
 		case have.name == "" && w.SourceUnused, *have == told, c.source.CompareAndSwap(have, &told):
@@ -53,7 +50,7 @@ func (c *Client) adoptSource(from *node, w *pb.GetShardMapResponse) error {
 
 // sourceOptions make a connection name a source in each call, and refuse a response that is not for that source.
 func sourceOptions(name func() string) []grpc.DialOption {
-	// Older releases do not name the default source. A shard map names its source itself.
+	// A response does not name the default source. A shard map names its source itself.
 	checked := func(source, method string) bool {
 		return source != "" && source != DefaultSource && method != pb.PageService_GetShardMap_FullMethodName &&
 			access.Table[methodOf(method)].Scope != access.WholeCluster
@@ -107,7 +104,7 @@ func (s *sourceStream) RecvMsg(m any) error {
 }
 
 // WithSource names a source in the gRPC calls that are made with the context, unless that names one already. Unlike
-// UseSource it does not check that the node knows of sources.
+// UseSource it does not check the response.
 func WithSource(ctx context.Context, name string) context.Context {
 	ctx, _ = withSource(ctx, name)
 	return ctx

@@ -6,11 +6,12 @@ import (
 	"testing"
 
 	"everpage/cluster/placement"
+	"everpage/cluster/placement/placementtest"
 	"everpage/wal/pg"
 )
 
 func singleMap(n *fakeNode, epoch uint64, others ...string) *placement.Map {
-	m := placement.Single(placement.Node{Name: n.address, Address: n.address}, 64, 16)
+	m := placementtest.Single(placement.Node{Name: n.address, Address: n.address}, 64, 16)
 	m.Epoch, m.Others = epoch, others
 	return m
 }
@@ -18,27 +19,22 @@ func singleMap(n *fakeNode, epoch uint64, others ...string) *placement.Map {
 func TestSourceInAFrame(t *testing.T) {
 	for _, c := range []struct {
 		source string
-		older  bool
 		branch uint32
 		want   string
 	}{
-		{"", false, 0, ""}, {"billing", false, 3, "billing"}, {"shop", false, 0, "shop"}, {DefaultSource, false, 3, DefaultSource},
-		{DefaultSource, true, 0, DefaultSource}, {DefaultSource, true, 3, ""},
+		{"", 0, ""}, {"billing", 3, "billing"}, {"shop", 0, "shop"}, {DefaultSource, 3, DefaultSource},
 	} {
-		b := (&query{at: Position{Branch: c.branch}, rel: testRel, blocks: []pg.BlockNumber{9}, source: c.source, older: c.older}).append(nil)
+		b := (&query{at: Position{Branch: c.branch}, rel: testRel, blocks: []pg.BlockNumber{9}, source: c.source}).append(nil)
 		if q, err := parseQuery(b); err != nil || q.source != c.want || q.at.Main || len(q.blocks) != 1 || q.blocks[0] != 9 {
 			t.Errorf("%+v arrives as %+v, %v", c, q, err)
-		}
-		if c.older && (len(b) != requestHead+4 || c.branch != 0 && b[4] != 0) {
-			t.Errorf("%+v: an older release would misread %x", c, b)
 		}
 	}
 }
 
-// A fake node ignores which source a request names, as one of an older release or one with a routing bug would.
+// A fake node ignores which source a request names, as one with a routing bug would.
 func TestResponsesOfAnotherSourceAreRefused(t *testing.T) {
 	for _, c := range []struct{ want, got string }{{"billing", "shop"}, {"billing", DefaultSource}, {"billing", ""}, {DefaultSource, "shop"}} {
-		n := newFakeNode(t, nil)
+		n := newFakeNode(t)
 		n.become(t, Identity{Cluster: "a", Source: c.want}, 1, singleMap(n, 1))
 		client := newTestClient(t, n.address) // it names no source, and stays with the first
 		if err := readOne(t.Context(), client, 500, 3); err != nil || client.Source() != c.want {
@@ -61,7 +57,7 @@ func TestResponsesOfAnotherSourceAreRefused(t *testing.T) {
 }
 
 func TestCallsRequireTheSourceInTheResponse(t *testing.T) {
-	n := newFakeNode(t, nil)
+	n := newFakeNode(t)
 	n.become(t, Identity{Cluster: "a", Source: "billing"}, 1, singleMap(n, 1))
 	client := newTestClient(t, n.address)
 	_, _, unaryErr := client.RelSize(t.Context(), Position{LSN: 500}, testRel)
@@ -77,7 +73,7 @@ func TestCallsRequireTheSourceInTheResponse(t *testing.T) {
 }
 
 func TestAClientWaitsForTheFirstSource(t *testing.T) {
-	n := newFakeNode(t, nil)
+	n := newFakeNode(t)
 	cluster := n.become(t, Identity{Cluster: "a", Source: DefaultSource, SourceUnused: true}, 1, singleMap(n, 7))
 	client := newTestClient(t, n.address)
 	if _, err := client.Map(t.Context()); err != nil || client.Source() != "" {
@@ -103,7 +99,7 @@ func TestASourceIsFoundAfterItsHostDied(t *testing.T) {
 			return err
 		},
 	} {
-		first, next := newFakeNode(t, nil), newFakeNode(t, nil)
+		first, next := newFakeNode(t), newFakeNode(t)
 		first.shardMap.Store(singleMap(first, 1, next.address))
 		next.shardMap.Store(singleMap(next, 2, first.address))
 		client := newTestClient(t, first.address)

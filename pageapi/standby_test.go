@@ -32,7 +32,7 @@ func TestStandbyWithoutItsWALIsRefused(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			server := grpc.NewServer(ServerOptions()...)
+			server := grpc.NewServer(OpenOptions(t.Context(), nil)...)
 			pb.RegisterAdminServiceServer(server, withoutWAL{code: code})
 			go func() { _ = server.Serve(l) }() // until Stop
 			defer server.Stop()

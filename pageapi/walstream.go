@@ -85,7 +85,7 @@ func readWAL(ctx context.Context, n *node, req *pb.ReadWALFileRequest, until pg.
 			break
 		}
 		if pg.LSN(m.AtLsn) != next {
-			return next, Errorf(Unavailable, "node %s cannot read WAL starting at %s: it runs an older release", n.address, next)
+			return next, Errorf(Unavailable, "node %s has sent other WAL than that at %s", n.address, next)
 		}
 		piece := m.Data
 		if until != 0 {

@@ -6,9 +6,6 @@ import (
 	"slices"
 	"time"
 
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
-
 	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal/pg"
 )
@@ -40,7 +37,7 @@ type CommitWrites struct {
 }
 
 // Writes calls fn for each commit that ends in (after, at.LSN], in WAL order, except for those in the gaps that it
-// returns. Gaps are ranges that an older release ingested or serves. fn may retain its argument.
+// returns. Gaps are ranges that an older release ingested. fn may retain its argument.
 func (c *Client) Writes(ctx context.Context, at Position, after pg.LSN, fn func(CommitWrites) error) (gaps []LSNRange, err error) {
 	req := &pb.ListWritesRequest{Branch: at.Branch, After: uint64(after), At: uint64(at.LSN)}
 	for {
@@ -126,7 +123,6 @@ func (c *Client) Messages(ctx context.Context, commit Position) (messages []Mess
 	return messagesFromWire(resp.Messages), !resp.Commits[0].Partial, nil
 }
 
-// listWrites reports the whole range as a gap if the node runs an older release.
 func (c *Client) listWrites(ctx context.Context, req *pb.ListWritesRequest) (*pb.ListWritesResponse, error) {
 	admin, address, err := c.Admin(ctx)
 	if err != nil {
@@ -135,9 +131,6 @@ func (c *Client) listWrites(ctx context.Context, req *pb.ListWritesRequest) (*pb
 	ctx, cancel := context.WithTimeout(ctx, notableTimeout)
 	defer cancel()
 	resp, err := admin.ListWrites(ctx, req)
-	if status.Code(err) == codes.Unimplemented {
-		return &pb.ListWritesResponse{Gaps: []*pb.LSNRange{{After: req.After, At: req.At}}}, nil
-	}
 	if err != nil {
 		return nil, fromGRPC(address, err)
 	}

@@ -35,13 +35,8 @@ func RowsOf(rec *wal.Record) (n RowCounts) {
 	return n
 }
 
-// InsertedRelation returns the OID of the relation whose row a record of pg_class inserts, or 0 if it cannot tell.
-func InsertedRelation(rec *wal.Record) (rel pg.Oid, temporary bool) {
-	rel, persistence, _ := InsertedClass(rec)
-	return rel, persistence == 't'
-}
-
-// InsertedClass is InsertedRelation with the row's relpersistence and relkind.
+// InsertedClass returns the OID, relpersistence and relkind of the relation whose row a record of pg_class inserts. The
+// OID is 0 if it cannot tell.
 func InsertedClass(rec *wal.Record) (rel pg.Oid, persistence, kind byte) {
 	b := rec.Block(0)
 	if rec.Rmgr != wal.RmHeap || rec.Info&heapOpMask != heapInsert || b == nil {

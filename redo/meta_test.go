@@ -357,3 +357,14 @@ func TestSLRUPayloads(t *testing.T) {
 		t.Error("an SLRU delta changes a relation's page")
 	}
 }
+
+// SLRUSegmentsBefore keeps those of the existing segments that the truncation removes. It reuses the slice.
+func SLRUSegmentsBefore(t *SLRUTruncate, segments []uint32) []uint32 {
+	kept := segments[:0]
+	for _, s := range segments {
+		if t.Deletes(s) {
+			kept = append(kept, s)
+		}
+	}
+	return kept
+}

@@ -53,17 +53,6 @@ func (t *SLRUTruncate) Deletes(segment uint32) bool {
 	return segment >= t.StartSegment && segment < memberSegments || segment < t.EndSegment
 }
 
-// SLRUSegmentsBefore keeps those of the existing segments that the truncation removes. It reuses the slice.
-func SLRUSegmentsBefore(t *SLRUTruncate, segments []uint32) []uint32 {
-	kept := segments[:0]
-	for _, s := range segments {
-		if t.Deletes(s) {
-			kept = append(kept, s)
-		}
-	}
-	return kept
-}
-
 // xidPrecedes is TransactionIdPrecedes: modulo 2^32 between normal ids, plainly where one is special.
 func xidPrecedes(a, b pg.TransactionID) bool {
 	if a < pg.FirstNormalXID || b < pg.FirstNormalXID {

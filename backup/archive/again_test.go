@@ -12,6 +12,7 @@ import (
 	"everpage/backup/archive"
 	"everpage/backup/store"
 	"everpage/deploy/test/randtest"
+	"everpage/deploy/test/storetest"
 	"everpage/wal"
 	"everpage/wal/pg"
 )
@@ -20,7 +21,7 @@ import (
 func TestServerAway(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := someWAL(rand.New(rand.NewPCG(8, 1)), 3<<20)
-		s, m := newSpool(b), store.NewMemory()
+		s, m := newSpool(b), storetest.NewMemory()
 		opt := options(t, m, b)
 		opt.Advance = func(context.Context, pg.LSN) error { return errors.New("the server is away") }
 		run(t, opt, s, func(a *archive.Archiver) {
@@ -39,7 +40,7 @@ func TestEveryGapHasItsTime(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		rnd := rand.New(rand.NewPCG(9, 1))
 		b := someWAL(rnd, 3<<20)
-		s, m := newSpool(b), store.NewMemory()
+		s, m := newSpool(b), storetest.NewMemory()
 		opt := options(t, m, b)
 		run(t, opt, s, func(*archive.Archiver) {
 			s.grow(b.Base() + 3<<19)
@@ -87,7 +88,7 @@ func TestEveryGapHasItsTime(t *testing.T) {
 func TestGapIsFilledLater(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := someWAL(rand.New(rand.NewPCG(10, 1)), 6<<20)
-		s, m := newSpool(b), store.NewMemory()
+		s, m := newSpool(b), storetest.NewMemory()
 		opt := options(t, m, b)
 		run(t, opt, s, func(*archive.Archiver) {
 			s.grow(b.Base() + 3<<19)
@@ -122,7 +123,7 @@ func TestHurry(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			b := someWAL(rand.New(rand.NewPCG(11, seed)), 3<<19)
 			s := newSpool(b)
-			opt := options(t, store.NewMemory(), b)
+			opt := options(t, storetest.NewMemory(), b)
 			run(t, opt, s, func(a *archive.Archiver) {
 				s.grow(b.Base() + 1<<19)
 				time.Sleep(2 * opt.Every)
@@ -144,7 +145,7 @@ func TestHurry_Slow(t *testing.T) { TestHurry(t) }
 func TestScrubWhileArchiving(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := someWAL(rand.New(rand.NewPCG(12, 1)), 5<<20)
-		s, m := newSpool(b), store.NewMemory()
+		s, m := newSpool(b), storetest.NewMemory()
 		opt := options(t, m, b)
 		var inv *archive.Inventory
 		run(t, opt, s, func(*archive.Archiver) {
@@ -165,7 +166,7 @@ func TestScrubWhileArchiving(t *testing.T) {
 			t.Errorf("pieces whose segment is whole now: %v, %v", bad, err)
 		}
 		// What is collected meanwhile is nobody's loss either.
-		old, err := archive.Before(t.Context(), m, opt.ID, b.Base()+1<<20+1, time.Now().Add(time.Hour))
+		old, err := expiredBefore(t.Context(), m, opt.ID, b.Base()+1<<20+1, time.Now().Add(time.Hour))
 		if err != nil || len(old) != 1 {
 			t.Fatalf("%v, %v", old, err)
 		}
@@ -201,7 +202,7 @@ func TestScrubWhileArchiving(t *testing.T) {
 func TestInheritedWALIsArchivedAtOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := someWAL(rand.New(rand.NewPCG(1, 1)), 1<<18)
-		opt, s := options(t, store.NewMemory(), b), newSpool(b)
+		opt, s := options(t, storetest.NewMemory(), b), newSpool(b)
 		opt.History = wal.History{Timeline: 2, Parents: []wal.HistoryEntry{{Timeline: 1, Switch: b.End()}}}
 		run(t, opt, s, func(a *archive.Archiver) {
 			s.grow(b.End())
@@ -211,4 +212,8 @@ func TestInheritedWALIsArchivedAtOnce(t *testing.T) {
 			}
 		})
 	})
+}
+
+func expiredBefore(ctx context.Context, s store.Store, id archive.ID, lsn pg.LSN, older time.Time) ([]store.Info, error) {
+	return archive.Before(ctx, s, id, func(pg.TimelineID) pg.LSN { return lsn }, older)
 }

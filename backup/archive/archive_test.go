@@ -15,6 +15,7 @@ import (
 	"everpage/backup/archive"
 	"everpage/backup/store"
 	"everpage/deploy/test/randtest"
+	"everpage/deploy/test/storetest"
 	"everpage/wal"
 	"everpage/wal/pg"
 	"everpage/wal/waltest"
@@ -162,7 +163,7 @@ func TestArchive(t *testing.T) {
 		b := someWAL(rnd, 700_000)
 		first := b.End()
 		addWAL(rnd, b, 4<<20)
-		s, m := newSpool(b), store.NewMemory()
+		s, m := newSpool(b), storetest.NewMemory()
 		opt := options(t, m, b)
 		var ends []pg.LSN
 		opt.Advance = func(_ context.Context, end pg.LSN) error {
@@ -218,7 +219,7 @@ func TestArchive(t *testing.T) {
 func TestGapIsTold(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := someWAL(rand.New(rand.NewPCG(2, 1)), 6<<20)
-		s, m := newSpool(b), store.NewMemory()
+		s, m := newSpool(b), storetest.NewMemory()
 		opt := options(t, m, b)
 		run(t, opt, s, func(*archive.Archiver) {
 			s.grow(b.Base() + 3<<19)
@@ -251,7 +252,7 @@ func TestGapIsTold(t *testing.T) {
 func TestOthersFillGaps(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := someWAL(rand.New(rand.NewPCG(7, 1)), 6<<20)
-		s, m := newSpool(b), store.NewMemory()
+		s, m := newSpool(b), storetest.NewMemory()
 		opt := options(t, m, b)
 		run(t, opt, s, func(*archive.Archiver) {
 			s.grow(b.Base() + 3<<19)
@@ -289,7 +290,7 @@ func TestOthersFillGaps(t *testing.T) {
 		readBack(t, m, opt, b, b.Base(), b.End())
 
 		// Nobody has it for long: archiving goes on behind the gap.
-		m = store.NewMemory()
+		m = storetest.NewMemory()
 		opt.Store = m
 		s = newSpool(b)
 		run(t, opt, s, func(*archive.Archiver) {
@@ -316,7 +317,7 @@ func TestTimelines(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		rnd := rand.New(rand.NewPCG(3, 1))
 		old := someWAL(rnd, 3<<19)
-		m := store.NewMemory()
+		m := storetest.NewMemory()
 		opt := options(t, m, old)
 		s := newSpool(old)
 		at := old.End()
@@ -341,7 +342,11 @@ func TestTimelines(t *testing.T) {
 		})
 		readBack(t, m, newer, next, next.Base(), next.End())
 		readBack(t, m, opt, old, old.Base(), old.End())
-		h, err := archive.ReadHistory(t.Context(), m, opt.ID, 2)
+		content, err := store.ReadAll(t.Context(), m, fmt.Sprintf("wal/%d/00000002.history", opt.ID.SystemID), 0, -1)
+		if err != nil {
+			t.Fatal(err)
+		}
+		h, err := wal.ParseHistory(2, content)
 		if err != nil || len(h.Parents) != 1 || h.Parents[0].Switch != at {
 			t.Errorf("%+v, %v", h, err)
 		}
@@ -355,7 +360,7 @@ func TestTimelines(t *testing.T) {
 
 func TestDivergedIsRefused(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		m := store.NewMemory()
+		m := storetest.NewMemory()
 		for seed, want := range []error{context.Canceled, archive.ErrDiverged} {
 			b := someWAL(rand.New(rand.NewPCG(uint64(seed), 1)), 1<<20)
 			s := newSpool(b)
@@ -373,15 +378,15 @@ func TestDivergedIsRefused(t *testing.T) {
 }
 
 // hidden is a store whose listings are late.
-type hidden struct{ *store.Memory }
+type hidden struct{ *storetest.Memory }
 
 func (h *hidden) List(context.Context, string, func(store.Info) error) error { return nil }
 
 // TestFaultAtEveryCall lets each call fail in each way. Nothing may be lost, told to be there that isn't, or read wrongly.
 func TestFaultAtEveryCall(t *testing.T) {
-	faults := map[string]store.Fault{
-		"refused": {Err: &store.Error{Kind: store.ErrThrottled, Err: store.ErrInjected}}, "denied": {Err: &store.Error{Kind: store.ErrAuth, Err: store.ErrInjected}},
-		"answer lost": {After: store.ErrInjected}, "slow": {Delay: time.Hour}, "cut": {Truncate: true},
+	faults := map[string]storetest.Fault{
+		"refused": {Err: &store.Error{Kind: store.ErrThrottled, Err: storetest.ErrInjected}}, "denied": {Err: &store.Error{Kind: store.ErrAuth, Err: storetest.ErrInjected}},
+		"answer lost": {After: storetest.ErrInjected}, "slow": {Delay: time.Hour}, "cut": {Truncate: true},
 	}
 	for name, fault := range faults {
 		randtest.EachCall(t, func(at int) (reached bool) {
@@ -395,7 +400,7 @@ func TestFaultAtEveryCall(t *testing.T) {
 
 func TestFaultAtEveryCall_Slow(t *testing.T) { TestFaultAtEveryCall(t) }
 
-func faultAt(t *testing.T, fault store.Fault, at int) (reached bool) {
+func faultAt(t *testing.T, fault storetest.Fault, at int) (reached bool) {
 	rnd := rand.New(rand.NewPCG(4, 1))
 	b := someWAL(rnd, 300_000)
 	ends := []pg.LSN{b.End()}
@@ -404,9 +409,9 @@ func faultAt(t *testing.T, fault store.Fault, at int) (reached bool) {
 		ends = append(ends, b.End())
 	}
 	var mu sync.Mutex
-	calls, m := 0, store.NewMemory()
+	calls, m := 0, storetest.NewMemory()
 	s, opt := newSpool(b), options(t, nil, b)
-	opt.Store = &store.Faulty{Store: m, Decide: func(string, string) store.Fault {
+	opt.Store = &storetest.Faulty{Store: m, Decide: func(string, string) storetest.Fault {
 		mu.Lock()
 		defer mu.Unlock()
 		calls++
@@ -414,7 +419,7 @@ func faultAt(t *testing.T, fault store.Fault, at int) (reached bool) {
 			reached = true
 			return fault
 		}
-		return store.Fault{}
+		return storetest.Fault{}
 	}}
 	promised := b.Base()
 	opt.Advance = func(ctx context.Context, end pg.LSN) error {
@@ -444,7 +449,7 @@ func faultAt(t *testing.T, fault store.Fault, at int) (reached bool) {
 func TestCorruptObjectsAreRefused(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := someWAL(rand.New(rand.NewPCG(5, 1)), 3<<19)
-		s, m := newSpool(b), store.NewMemory()
+		s, m := newSpool(b), storetest.NewMemory()
 		opt := options(t, m, b)
 		run(t, opt, s, func(*archive.Archiver) {
 			s.grow(b.End())

@@ -9,13 +9,14 @@ import (
 	"time"
 
 	"everpage/backup/store"
+	"everpage/deploy/test/storetest"
 	"everpage/wal"
 	"everpage/wal/pg"
 )
 
 // TestBeforeKeepsTheLastByte: of what lies before an LSN the segment with the last byte stays, be it at that segment's end.
 func TestBeforeKeepsTheLastByte(t *testing.T) {
-	m, id := store.NewMemory(), ID{SystemID: 7, SegmentSize: wal.MinSegmentSize}
+	m, id := storetest.NewMemory(), ID{SystemID: 7, SegmentSize: wal.MinSegmentSize}
 	size := pg.LSN(wal.MinSegmentSize)
 	var names []string
 	for number := range uint64(4) {
@@ -26,7 +27,7 @@ func TestBeforeKeepsTheLastByte(t *testing.T) {
 		names = append(names, name)
 	}
 	for at, want := range map[pg.LSN]int{0: 0, 1: 0, 2 * size: 0, 3 * size: 0, 3*size + 1: 1, 4 * size: 1, 4*size + 1: 2, 5*size - 1: 2, 6 * size: 3} {
-		list, err := Before(t.Context(), m, id, at, time.Now().Add(time.Hour))
+		list, err := Before(t.Context(), m, id, func(pg.TimelineID) pg.LSN { return at }, time.Now().Add(time.Hour))
 		if err != nil {
 			t.Fatal(err)
 		}

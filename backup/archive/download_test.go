@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"everpage/backup/archive"
-	"everpage/backup/store"
+	"everpage/deploy/test/storetest"
 	"everpage/wal/pg"
 )
 
@@ -18,7 +18,7 @@ func TestDownloadKeepsItsJobsBusyUpToItsLimit(t *testing.T) {
 		const segments, jobs = 16, 8
 		b := someWAL(rand.New(rand.NewPCG(15, 1)), (segments+2)<<20)
 		s := newSpool(b)
-		opt := options(t, store.NewMemory(), b)
+		opt := options(t, storetest.NewMemory(), b)
 		run(t, opt, s, func(*archive.Archiver) {
 			s.grow(b.End())
 			time.Sleep(2 * opt.Every)
@@ -28,9 +28,9 @@ func TestDownloadKeepsItsJobsBusyUpToItsLimit(t *testing.T) {
 			t.Fatal(err)
 		}
 		var requests atomic.Int32
-		far := &store.Faulty{Store: opt.Store, Decide: func(_, _ string) store.Fault {
+		far := &storetest.Faulty{Store: opt.Store, Decide: func(_, _ string) storetest.Fault {
 			requests.Add(1)
-			return store.Fault{Delay: time.Second}
+			return storetest.Fault{Delay: time.Second}
 		}}
 		d := archive.Download{Store: far, Inventory: inv, Dir: opt.Dir, Jobs: jobs}
 		began := time.Now() // of the fake clock

@@ -12,6 +12,7 @@ import (
 
 	"everpage/backup/archive"
 	"everpage/backup/store"
+	"everpage/deploy/test/storetest"
 	"everpage/wal/pg"
 	"everpage/wal/retry"
 	"everpage/wal/waltest"
@@ -60,7 +61,7 @@ func withHelpers(opt *archive.Options, s *spool, names ...string) (calls func(st
 			<-ctx.Done()
 			return 0, ctx.Err()
 		case "other store":
-			own.Store = store.NewMemory()
+			own.Store = storetest.NewMemory()
 		}
 		size, err := archive.New(own).Help(ctx, s, start, await)
 		if helper == "lost response" {
@@ -80,7 +81,7 @@ func TestHelpersKeepTheArchiveInOrder(t *testing.T) {
 	for helper, works := range map[string]bool{"slow": true, "dead": false, "stuck": false, "other store": false, "lost response": false} {
 		t.Run(helper, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				s, m := newSpool(b), orderedStore{store.NewMemory(), t, b}
+				s, m := newSpool(b), orderedStore{storetest.NewMemory(), t, b}
 				opt := options(t, m, b)
 				calls := withHelpers(&opt, s, helper, "good")
 				run(t, opt, s, func(a *archive.Archiver) {
@@ -107,7 +108,7 @@ func TestHelpersDoNotDelayTheArchive(t *testing.T) {
 		for _, perSecond := range []pg.LSN{120_000, 130_000, 400_000, 3_500_000} {
 			synctest.Test(t, func(t *testing.T) {
 				s := newSpool(b)
-				opt := options(t, store.NewMemory(), b)
+				opt := options(t, storetest.NewMemory(), b)
 				calls := withHelpers(&opt, s, helper)
 				run(t, opt, s, func(a *archive.Archiver) {
 					for second := range pg.LSN(60) {
@@ -134,7 +135,7 @@ func TestBurstAfterAPauseIsShared(t *testing.T) {
 	b := someWAL(rand.New(rand.NewPCG(1, 1)), 6<<20)
 	synctest.Test(t, func(t *testing.T) {
 		s := newSpool(b)
-		opt := options(t, store.NewMemory(), b)
+		opt := options(t, storetest.NewMemory(), b)
 		calls := withHelpers(&opt, s, "good")
 		run(t, opt, s, func(*archive.Archiver) {
 			s.grow(b.Base() + 8192)
@@ -152,7 +153,7 @@ func TestHelperThatKeepsFailingIsReported(t *testing.T) {
 	b := someWAL(rand.New(rand.NewPCG(1, 1)), 12<<20)
 	synctest.Test(t, func(t *testing.T) {
 		s := newSpool(b)
-		opt := options(t, store.NewMemory(), b)
+		opt := options(t, storetest.NewMemory(), b)
 		calls := withHelpers(&opt, s, "other store", "good")
 		run(t, opt, s, func(a *archive.Archiver) {
 			for round := pg.LSN(1); round <= 4; round++ {

@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"everpage/backup/store"
+	"everpage/deploy/test/storetest"
 	"everpage/wal"
 )
 
@@ -13,7 +14,7 @@ func TestRepairLeftovers(t *testing.T) {
 	other := ID{SystemID: 7, SegmentSize: 1 << 20, Place: 1}
 	parents := []wal.HistoryEntry{{Timeline: 1, Switch: 0x10, Reason: "a"}, {Timeline: 2, Switch: 0x20, Reason: "b"}}
 	main := wal.History{Timeline: 7, Parents: parents}
-	l := Leftovers{Store: store.NewMemory(), ID: id, Retained: []wal.History{main}, Expired: []wal.History{{Timeline: 3, Parents: parents}, main}}
+	l := Leftovers{Store: storetest.NewMemory(), ID: id, Retained: []wal.History{main}, Expired: []wal.History{{Timeline: 3, Parents: parents}, main}}
 	const junk, deleted, one, two = "junk", "", "1\t0/10\ta\n", "1\t0/10\ta\n2\t0/20\tb\n"
 	objects := []struct{ what, name, before, after string }{
 		{"history of a forgotten ancestor", id.historyName(2), junk, one},

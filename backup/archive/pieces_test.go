@@ -8,6 +8,7 @@ import (
 
 	"everpage/backup/archive"
 	"everpage/backup/store"
+	"everpage/deploy/test/storetest"
 	"everpage/wal/pg"
 )
 
@@ -24,11 +25,11 @@ func trickle(s *spool, opt archive.Options) {
 
 // slowAt delays each call of one operation.
 func slowAt(s store.Store, slow string, delay time.Duration) store.Store {
-	return &store.Faulty{Store: s, Decide: func(op, _ string) store.Fault {
+	return &storetest.Faulty{Store: s, Decide: func(op, _ string) storetest.Fault {
 		if op == slow {
-			return store.Fault{Delay: delay}
+			return storetest.Fault{Delay: delay}
 		}
-		return store.Fault{}
+		return storetest.Fault{}
 	}}
 }
 
@@ -36,7 +37,7 @@ func TestPiecesAreAsOldAsTheirWholeSegment(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := someWAL(rand.New(rand.NewPCG(13, 1)), 3<<19)
 		s := newSpool(b)
-		opt := options(t, store.NewMemory(), b)
+		opt := options(t, storetest.NewMemory(), b)
 		var incomplete time.Time
 		run(t, opt, s, func(*archive.Archiver) {
 			trickle(s, opt)
@@ -57,7 +58,7 @@ func TestPiecesAreAsOldAsTheirWholeSegment(t *testing.T) {
 // collectPieces deletes and counts the pieces that were obsolete before a time.
 func collectPieces(t *testing.T, opt archive.Options, before time.Time) int {
 	t.Helper()
-	list, err := archive.Before(t.Context(), opt.Store, opt.ID, 0, before)
+	list, err := expiredBefore(t.Context(), opt.Store, opt.ID, 0, before)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -73,7 +74,7 @@ func TestPiecesAreReadConcurrently(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := someWAL(rand.New(rand.NewPCG(14, 1)), 900_000) // the last piece is too large to be prefetched
 		s := newSpool(b)
-		opt := options(t, store.NewMemory(), b)
+		opt := options(t, storetest.NewMemory(), b)
 		run(t, opt, s, func(*archive.Archiver) {
 			trickle(s, opt)
 			s.grow(b.End())

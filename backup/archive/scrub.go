@@ -150,14 +150,11 @@ func (inv *Inventory) Obsolete() []string {
 
 // Before lists obsolete pieces and the objects of segments that precede the one containing lsn-1, if they predate
 // older. That segment is kept even if it ends at lsn, because a node that resumes there compares its last page to
-// verify the primary.
-func Before(ctx context.Context, s store.Store, id ID, lsn pg.LSN, older time.Time) (list []store.Info, err error) {
-	return BeforeOnTimeline(ctx, s, id, func(pg.TimelineID) pg.LSN { return lsn }, older)
-}
-
-// BeforeOnTimeline is like Before, with an LSN for each timeline. An obsolete piece counts as being as old as its whole
+// verify the primary. Each timeline has an LSN of its own.
+//
+// An obsolete piece counts as being as old as its whole
 // segment, because a copy that began earlier may lack that. Obsolete pieces come first: deleting in this order leaves no gap.
-func BeforeOnTimeline(ctx context.Context, s store.Store, id ID, lsn func(pg.TimelineID) pg.LSN, older time.Time) (list []store.Info, err error) {
+func Before(ctx context.Context, s store.Store, id ID, lsn func(pg.TimelineID) pg.LSN, older time.Time) (list []store.Info, err error) {
 	var obsolete, expired []store.Info
 	completed := map[key]time.Time{} // a segment is listed before its pieces
 	err = s.List(ctx, id.dir(), func(i store.Info) error {

@@ -190,15 +190,3 @@ func read(ctx context.Context, w io.Writer, s store.Store, id ID, o object) erro
 	defer r.Close()
 	return decompress(w, id, o, r)
 }
-
-// ReadHistory reads a timeline's history out of the store. Timeline 1 needs none.
-func ReadHistory(ctx context.Context, s store.Store, id ID, tli pg.TimelineID) (wal.History, error) {
-	if tli == 1 {
-		return wal.History{Timeline: 1}, nil
-	}
-	b, err := store.ReadAll(ctx, s, id.historyName(tli), 0, -1)
-	if err != nil {
-		return wal.History{}, err
-	}
-	return wal.ParseHistory(tli, b)
-}

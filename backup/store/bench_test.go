@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"everpage/backup/store"
+	"everpage/deploy/test/storetest"
 )
 
 // BenchmarkEncryption tells what encryption costs a core: each object is written to memory, and read back.
@@ -19,7 +20,7 @@ func BenchmarkEncryption(b *testing.B) {
 	if err != nil {
 		b.Fatal(err)
 	}
-	for name, s := range map[string]store.Store{"plain": store.NewMemory(), "encrypted": store.Encrypt(store.NewMemory(), keys)} {
+	for name, s := range map[string]store.Store{"plain": storetest.NewMemory(), "encrypted": store.Encrypt(storetest.NewMemory(), keys)} {
 		b.Run("put/"+name, func(b *testing.B) {
 			b.SetBytes(int64(len(body)))
 			for b.Loop() {

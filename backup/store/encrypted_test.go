@@ -19,6 +19,7 @@ import (
 
 	"everpage/backup/store"
 	"everpage/deploy/test/randtest"
+	"everpage/deploy/test/storetest"
 )
 
 // line is a line of a key file.
@@ -48,11 +49,11 @@ func TestKeyFileWithByteOrderMark(t *testing.T) {
 
 func TestEncryptedConforms(t *testing.T) {
 	conform(t, store.Encrypt(open(t, "file://"+t.TempDir()), keyFile(t, line("a", 1))))
-	conform(t, store.Encrypt(store.NewMemory(), keyFile(t, line("a", 1))))
+	conform(t, store.Encrypt(storetest.NewMemory(), keyFile(t, line("a", 1))))
 }
 
 func TestWithoutKeysConforms(t *testing.T) {
-	m := store.NewMemory()
+	m := storetest.NewMemory()
 	s := store.Encrypt(m, store.Keys{})
 	if err := s.Put(t.Context(), "a", store.Bytes([]byte("plain"))); err != nil {
 		t.Fatal(err)
@@ -80,7 +81,7 @@ func TestRangesOfEncrypted(t *testing.T) {
 	r := randtest.New(t)
 	keys := keyFile(t, line("a", 1))
 	for round := range randtest.Rounds(60) {
-		m, body := store.NewMemory(), randomBody(r)
+		m, body := storetest.NewMemory(), randomBody(r)
 		s := store.Encrypt(m, keys)
 		if err := s.Put(t.Context(), "a/b", store.Bytes(body)); err != nil {
 			t.Fatal(err)
@@ -114,7 +115,7 @@ func TestRangesOfEncrypted(t *testing.T) {
 }
 
 // raw puts bytes into a store as they are, in place of what is there.
-func raw(t *testing.T, m *store.Memory, name string, b []byte) {
+func raw(t *testing.T, m *storetest.Memory, name string, b []byte) {
 	t.Helper()
 	if err := errors.Join(m.Delete(t.Context(), name), m.Put(t.Context(), name, store.Bytes(b))); err != nil {
 		t.Fatal(err)
@@ -126,7 +127,7 @@ func TestChangedObjectsAreRefused(t *testing.T) {
 	const frame, head = 64<<10 + 32, 88
 	r := randtest.New(t)
 	keys := keyFile(t, line("a", 1))
-	m := store.NewMemory()
+	m := storetest.NewMemory()
 	body := make([]byte, 200<<10)
 	for i := range body {
 		body[i] = byte(r.Uint32())
@@ -184,7 +185,7 @@ func TestChangedObjectsAreRefused(t *testing.T) {
 // is left to the checksum of its own format.
 func TestObjectWithoutMagicIsReturnedAsStored(t *testing.T) {
 	keys := keyFile(t, line("a", 1))
-	m := store.NewMemory()
+	m := storetest.NewMemory()
 	if err := store.Encrypt(m, keys).Put(t.Context(), "x", store.Bytes([]byte("body"))); err != nil {
 		t.Fatal(err)
 	}
@@ -202,7 +203,7 @@ func TestObjectWithoutMagicIsReturnedAsStored(t *testing.T) {
 
 // TestKeysOfAStore: which keys read, which write, and that nobody who lacks one writes anything.
 func TestKeysOfAStore(t *testing.T) {
-	m := store.NewMemory()
+	m := storetest.NewMemory()
 	put := func(s store.Store, name string) error {
 		return s.Put(t.Context(), name, store.Bytes([]byte("body of "+name)))
 	}
@@ -271,7 +272,7 @@ func TestKeysOfAStore(t *testing.T) {
 func TestKeylessLearns(t *testing.T) {
 	keys := keyFile(t, line("a", 1))
 	synctest.Test(t, func(t *testing.T) {
-		m := store.NewMemory()
+		m := storetest.NewMemory()
 		s := store.Encrypt(m, store.Keys{})
 		if err := s.Put(t.Context(), "a", store.Bytes(nil)); err != nil {
 			t.Fatal(err)
@@ -289,19 +290,19 @@ func TestKeylessLearns(t *testing.T) {
 // TestEncryptedFaults: a store that fails is not taken for one without keys, nor a header that breaks off for none.
 func TestEncryptedFaults(t *testing.T) {
 	keys := keyFile(t, line("a", 1))
-	m := store.NewMemory()
+	m := storetest.NewMemory()
 	body := bytes.Repeat([]byte("page"), 1000)
 	if err := store.Encrypt(m, keys).Put(t.Context(), "a", store.Bytes(body)); err != nil {
 		t.Fatal(err)
 	}
 	randtest.EachCall(t, func(at int) bool {
-		for _, fault := range []store.Fault{{Err: store.ErrInjected}, {Truncate: true}} {
+		for _, fault := range []storetest.Fault{{Err: storetest.ErrInjected}, {Truncate: true}} {
 			calls := 0
-			s := store.Encrypt(&store.Faulty{Store: m, Decide: func(string, string) store.Fault {
+			s := store.Encrypt(&storetest.Faulty{Store: m, Decide: func(string, string) storetest.Fault {
 				if calls++; calls == at+1 {
 					return fault
 				}
-				return store.Fault{}
+				return storetest.Fault{}
 			}}, keys)
 			got, err := store.ReadAll(t.Context(), s, "a", 4, 8)
 			if err == nil && string(got) != "pagepage" {
@@ -326,7 +327,7 @@ func TestEncryptedFaults_Slow(t *testing.T) { TestEncryptedFaults(t) }
 func TestBodyIsReadInAnyOrder(t *testing.T) {
 	r := randtest.New(t)
 	body := make([]byte, 300<<10)
-	s := store.Encrypt(reader{Memory: store.NewMemory(), read: func(b store.Body) {
+	s := store.Encrypt(reader{Memory: storetest.NewMemory(), read: func(b store.Body) {
 		all := make([]byte, b.Size())
 		if n, err := b.ReadAt(all, 0); n != len(all) {
 			t.Fatalf("%d of %d bytes, %v", n, len(all), err)
@@ -347,7 +348,7 @@ func TestBodyIsReadInAnyOrder(t *testing.T) {
 
 // reader is a store that looks at bodies before it takes them.
 type reader struct {
-	*store.Memory
+	*storetest.Memory
 	read func(store.Body)
 }
 

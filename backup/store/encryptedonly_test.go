@@ -8,13 +8,14 @@ import (
 	"testing"
 
 	"everpage/backup/store"
+	"everpage/deploy/test/storetest"
 )
 
 func TestEncryptedOnlyRefusesPlainObjects(t *testing.T) {
 	keys := keyFile(t, line("a", 1), "encrypted-only\n")
-	conform(t, store.Encrypt(store.NewMemory(), keys))
+	conform(t, store.Encrypt(storetest.NewMemory(), keys))
 	for _, size := range []int{0, 10, 1000} {
-		m := store.NewMemory()
+		m := storetest.NewMemory()
 		raw(t, m, "x", make([]byte, size))
 		s := store.Encrypt(m, keys)
 		_, whole := store.ReadAll(t.Context(), s, "x", 0, -1)

@@ -14,9 +14,6 @@ type Limited struct {
 	limiter *rate.Limiter
 }
 
-// Limit limits the transfer rate of s, allowing a burst of one second's worth. 0 means no limit.
-func Limit(s Store, bytesPerSecond int64) Store { return NewRate(bytesPerSecond).Limit(s) }
-
 // Rate is a limit that several stores can share. The zero value is no limit.
 type Rate struct{ limiter *rate.Limiter }
 

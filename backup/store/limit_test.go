@@ -7,12 +7,13 @@ import (
 	"time"
 
 	"everpage/backup/store"
+	"everpage/deploy/test/storetest"
 )
 
 // TestLimit: uploads and downloads share the rate; what one second may take is free at first.
 func TestLimit(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := store.Limit(store.NewMemory(), 1000)
+		s := store.NewRate(1000).Limit(storetest.NewMemory())
 		began := time.Now()
 		body := bytes.Repeat([]byte("x"), 3000)
 		if err := s.Put(t.Context(), "a", store.Bytes(body)); err != nil {
@@ -34,7 +35,7 @@ func TestRateIsShared(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		rate, began := store.NewRate(1000), time.Now()
 		for range 4 {
-			if err := rate.Limit(store.NewMemory()).Put(t.Context(), "a", store.Bytes(make([]byte, 1000))); err != nil {
+			if err := rate.Limit(storetest.NewMemory()).Put(t.Context(), "a", store.Bytes(make([]byte, 1000))); err != nil {
 				t.Fatal(err)
 			}
 		}

@@ -10,11 +10,12 @@ import (
 	"time"
 
 	"everpage/backup/store"
+	"everpage/deploy/test/storetest"
 	"everpage/wal/retry"
 )
 
 func TestPatientConforms(t *testing.T) {
-	conform(t, &store.Retrying{Store: store.NewMemory(), Backoff: retry.Backoff{Min: time.Millisecond, Max: time.Millisecond}})
+	conform(t, &store.Retrying{Store: storetest.NewMemory(), Backoff: retry.Backoff{Min: time.Millisecond, Max: time.Millisecond}})
 }
 
 // TestPatientRetries: whatever fails for a while, each call ends with what a store that never fails would have said.
@@ -23,19 +24,19 @@ func TestPatientRetries(t *testing.T) {
 		const seed = 5
 		t.Logf("seed %d", seed)
 		random := rand.New(rand.NewPCG(seed, 0))
-		down := &store.Error{Kind: store.ErrUnavailable, Err: store.ErrInjected}
-		memory := store.NewMemory()
+		down := &store.Error{Kind: store.ErrUnavailable, Err: storetest.ErrInjected}
+		memory := storetest.NewMemory()
 		told := 0
-		s := &store.Retrying{Told: func(error, time.Duration) { told++ }, Store: &store.Faulty{Store: memory, Decide: func(string, string) store.Fault {
+		s := &store.Retrying{Told: func(error, time.Duration) { told++ }, Store: &storetest.Faulty{Store: memory, Decide: func(string, string) storetest.Fault {
 			switch random.IntN(6) {
 			case 0, 1:
-				return store.Fault{Err: down}
+				return storetest.Fault{Err: down}
 			case 2:
-				return store.Fault{After: down, Truncate: true}
+				return storetest.Fault{After: down, Truncate: true}
 			case 3:
-				return store.Fault{Truncate: true}
+				return storetest.Fault{Truncate: true}
 			}
-			return store.Fault{}
+			return storetest.Fault{}
 		}}}
 		body := bytes.Repeat([]byte("page"), 5000)
 		names := []string{"a/1", "a/2", "a/3"}
@@ -80,9 +81,9 @@ func TestPatientEnds(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		calls := 0
 		fail := error(&store.Error{Kind: store.ErrUnavailable})
-		s := &store.Retrying{For: time.Minute, Store: &store.Faulty{Store: store.NewMemory(), Decide: func(string, string) store.Fault {
+		s := &store.Retrying{For: time.Minute, Store: &storetest.Faulty{Store: storetest.NewMemory(), Decide: func(string, string) storetest.Fault {
 			calls++
-			return store.Fault{Err: fail}
+			return storetest.Fault{Err: fail}
 		}}}
 		began := time.Now()
 		if _, err := s.Stat(t.Context(), "x"); !errors.Is(err, store.ErrUnavailable) || calls < 5 || time.Since(began) > time.Minute || time.Since(began) < 30*time.Second {

@@ -7,11 +7,12 @@ import (
 	"testing"
 
 	"everpage/backup/store"
+	"everpage/deploy/test/storetest"
 )
 
 // A part of a store behaves like a store, and does not see a neighbour whose name starts with its own.
 func TestBelow(t *testing.T) {
-	whole := store.NewMemory()
+	whole := storetest.NewMemory()
 	if err := whole.Put(t.Context(), "sources/a.12/x", store.Bytes(nil)); err != nil {
 		t.Fatal(err)
 	}

@@ -17,6 +17,7 @@ import (
 
 	"everpage/backup/store"
 	"everpage/deploy/test/s3test"
+	"everpage/deploy/test/storetest"
 )
 
 // openServed returns a bucket that lists nothing. serve answers its other requests, which are numbered from 1.
@@ -51,7 +52,7 @@ func serveCut(w http.ResponseWriter, r *http.Request, object []byte, limit int) 
 
 // stored returns the bytes that a store has of the object x.
 func stored(t *testing.T, keys store.Keys, content []byte) []byte {
-	m := store.NewMemory()
+	m := storetest.NewMemory()
 	if err := store.Encrypt(m, keys).Put(t.Context(), "x", store.Bytes(content)); err != nil {
 		t.Fatal(err)
 	}

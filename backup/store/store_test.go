@@ -18,6 +18,7 @@ import (
 
 	"everpage/backup/store"
 	"everpage/deploy/test/s3test"
+	"everpage/deploy/test/storetest"
 )
 
 // s3Server starts a server with a bucket and sets its keys for this process.
@@ -45,7 +46,7 @@ func open(t *testing.T, url string) store.Store {
 
 func TestFile(t *testing.T) { conform(t, open(t, "file://"+filepath.Join(t.TempDir(), "a", "b"))) }
 
-func TestMemory(t *testing.T) { conform(t, store.NewMemory()) }
+func TestMemory(t *testing.T) { conform(t, storetest.NewMemory()) }
 
 func TestS3(t *testing.T) {
 	s := s3Server(t)
@@ -358,26 +359,26 @@ func TestServiceFaults(t *testing.T) {
 
 func TestCountAndFaults(t *testing.T) {
 	calls := 0
-	var fault store.Fault
+	var fault storetest.Fault
 	c := store.Count(open(t, "file://"+t.TempDir()))
-	s := &store.Faulty{Store: c, Decide: func(op, name string) store.Fault { calls++; return fault }}
-	fault = store.Fault{Err: store.ErrInjected}
-	if err := s.Put(t.Context(), "a", store.Bytes([]byte("12345678"))); !errors.Is(err, store.ErrInjected) {
+	s := &storetest.Faulty{Store: c, Decide: func(op, name string) storetest.Fault { calls++; return fault }}
+	fault = storetest.Fault{Err: storetest.ErrInjected}
+	if err := s.Put(t.Context(), "a", store.Bytes([]byte("12345678"))); !errors.Is(err, storetest.ErrInjected) {
 		t.Error(err)
 	}
-	fault = store.Fault{After: store.ErrInjected}
-	if err := s.Put(t.Context(), "a", store.Bytes([]byte("12345678"))); !errors.Is(err, store.ErrInjected) {
+	fault = storetest.Fault{After: storetest.ErrInjected}
+	if err := s.Put(t.Context(), "a", store.Bytes([]byte("12345678"))); !errors.Is(err, storetest.ErrInjected) {
 		t.Error(err)
 	}
-	fault = store.Fault{Truncate: true}
+	fault = storetest.Fault{Truncate: true}
 	if b, err := store.ReadAll(t.Context(), s, "a", 0, -1); !errors.Is(err, store.ErrTruncated) {
 		t.Error(string(b), err)
 	}
-	fault = store.Fault{Flip: true}
+	fault = storetest.Fault{Flip: true}
 	if b, err := store.ReadAll(t.Context(), s, "a", 0, -1); err != nil || string(b) == "12345678" {
 		t.Error(string(b), err)
 	}
-	fault = store.Fault{}
+	fault = storetest.Fault{}
 	if b, err := store.ReadAll(t.Context(), s, "a", 0, -1); err != nil || string(b) != "12345678" {
 		t.Error(string(b), err)
 	}

@@ -11,6 +11,7 @@ import (
 
 	"everpage/backup/store"
 	"everpage/deploy/test/s3test"
+	"everpage/deploy/test/storetest"
 )
 
 func (s *scene) openBucket(bucket *s3test.Fake) store.Store {
@@ -96,5 +97,5 @@ func TestEncryptedOnly(t *testing.T) {
 	s.must(err)
 	s.remove(s.original, s.layer)
 	s.must(s.original.Put(t.Context(), s.layer, store.Bytes(content)))
-	s.run(Options{To: store.NewMemory()}, ErrDamaged)
+	s.run(Options{To: storetest.NewMemory()}, ErrDamaged)
 }

@@ -20,6 +20,7 @@ import (
 	"everpage/backup/archive"
 	"everpage/backup/store"
 	"everpage/cluster/placement"
+	"everpage/deploy/test/storetest"
 	"everpage/wal"
 	"everpage/wal/pg"
 )
@@ -31,7 +32,7 @@ var testArchive = archive.ID{SystemID: 7, SegmentSize: segment}
 // scene has a made-up backup with one shard. The simulation has the tests that recover a cluster.
 type scene struct {
 	*testing.T
-	original, copy *store.Memory
+	original, copy *storetest.Memory
 	keys           store.Keys
 	root           backup.Root
 	objects        int
@@ -39,7 +40,7 @@ type scene struct {
 }
 
 func newScene(t *testing.T, keys store.Keys) *scene {
-	s := &scene{T: t, original: store.NewMemory(), copy: store.NewMemory(), keys: keys}
+	s := &scene{T: t, original: storetest.NewMemory(), copy: storetest.NewMemory(), keys: keys}
 	s.root = backup.Root{
 		Format: 1, Epoch: 1, Shards: 1, SystemID: 7, WALSegmentSize: segment, Main: 1,
 		Lines: []backup.BranchRecord{{Branch: 1, Timeline: 1}}, Stamps: []backup.Stamp{{Cluster: "a", Writer: "w"}},
@@ -165,17 +166,17 @@ func (s *scene) run(opt Options, want error) Result {
 // checkWhole requires that the copy has all that its root needs.
 func (s *scene) checkWhole() {
 	s.Helper()
-	s.run(Options{From: s.copy, To: store.NewMemory()}, nil)
+	s.run(Options{From: s.copy, To: storetest.NewMemory()}, nil)
 }
 
 // before calls a function before the first request of a kind.
 func before(objects store.Store, operation, prefix string, fn func()) store.Store {
 	var once sync.Once
-	return &store.Faulty{Store: objects, Decide: func(op, name string) store.Fault {
+	return &storetest.Faulty{Store: objects, Decide: func(op, name string) storetest.Fault {
 		if op == operation && strings.HasPrefix(name, prefix) {
 			once.Do(fn)
 		}
-		return store.Fault{}
+		return storetest.Fault{}
 	}}
 }
 
@@ -357,7 +358,7 @@ func TestDamageIsDescribed(t *testing.T) {
 	s.corrupt(s.copy, s.layer)
 	says(Options{To: s.copy, Recheck: true}, "in both stores")
 	says(Options{To: s.copy, Prune: true}, "in both stores")
-	says(Options{To: store.NewMemory()}, "nothing can be recovered from it")
+	says(Options{To: storetest.NewMemory()}, "nothing can be recovered from it")
 
 	s.archive('x', 3*segment+10)
 	s.upload(segment + 60)
@@ -373,11 +374,11 @@ func TestInterruptionAtEachWrite(t *testing.T) {
 		s.upload(3*segment + 5)
 		s.remove(s.original, segmentName(1))
 		var writes atomic.Int32
-		failing := &store.Faulty{Store: s.copy, Decide: func(op, _ string) store.Fault {
+		failing := &storetest.Faulty{Store: s.copy, Decide: func(op, _ string) storetest.Fault {
 			if (op == "put" || op == "delete") && writes.Add(1) > allowed {
-				return store.Fault{Err: store.ErrInjected}
+				return storetest.Fault{Err: storetest.ErrInjected}
 			}
-			return store.Fault{}
+			return storetest.Fault{}
 		}}
 		_, err := Run(t.Context(), Options{From: s.original, To: failing, Dir: t.TempDir(), Prune: true})
 		s.checkWhole()

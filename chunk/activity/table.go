@@ -142,14 +142,6 @@ func add[K comparable](to map[K]Series, key K, steps int, i int64, c Count) {
 	s[i].Add(c)
 }
 
-// Sum returns the total of all steps.
-func (s Series) Sum() (c Count) {
-	for _, x := range s {
-		c.Add(x)
-	}
-	return c
-}
-
 // Busiest returns the relations in ByRelation, busiest first.
 func (t *Table) Busiest() []pg.RelFileLocator {
 	list := make([]Relation, 0, len(t.ByRelation))

@@ -179,9 +179,6 @@ func (p *Pipeline) Close() { p.w.Close() }
 // Progress returns the progress as of the last commit.
 func (p *Pipeline) Progress() chunk.Progress { return p.progress }
 
-// State returns the control state after the last record. Later records update it in place.
-func (p *Pipeline) State() *redo.ControlState { return &p.state }
-
 // Drain ingests and commits all records available from r. It returns nil at wal.ErrMore. If r fails, it commits the
 // preceding records and returns that error. Cancellation is checked after each batch.
 func (p *Pipeline) Drain(ctx context.Context, r Reader) error {

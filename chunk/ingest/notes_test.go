@@ -73,7 +73,8 @@ func TestNotesDependOnlyOnTheWAL_Slow(t *testing.T) {
 	progress, err := drain(t, src, whole, ingest.Options{Watch: func(rec *wal.Record, _ *redo.Changes) error {
 		const pgClass = 1259
 		if rec.Rmgr == wal.RmHeap && len(rec.Blocks) > 0 && rec.Blocks[0].Rel == pgClass {
-			rel, is := redo.InsertedRelation(rec)
+			rel, persistence, _ := redo.InsertedClass(rec)
+			is := persistence == 't'
 			temporary[rel] = is
 		}
 		return nil

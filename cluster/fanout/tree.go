@@ -15,7 +15,6 @@ type Node struct {
 	ID    string
 	Alive bool
 	Slot  bool // it is meant to stream from the primary
-	Flat  bool // it runs release 0.6, which follows only nodes with slots
 }
 
 // Tree says which node feeds which. Its roots are the live nodes with slots.
@@ -28,22 +27,14 @@ type Tree struct {
 
 // Lay lays out the shallowest tree. nodes must be in an order on which all views agree. A node's feeder either has a
 // slot or precedes it, so the nodes without slots form no cycle even if they disagree on who is alive.
-//
-// Flat nodes choose a root by themselves, and feed nobody. Only they can make a node feed more than two.
 func Lay(nodes []Node) Tree {
 	t := Tree{nodes: nodes, feeder: map[string]string{}, fed: map[string][]string{}, depth: map[string]int{}}
 	feeders := t.Roots()
 	if len(feeders) == 0 {
 		return t
 	}
-	withoutSlot := slices.DeleteFunc(slices.Clone(nodes), func(n Node) bool { return n.Slot })
-	for rank, n := range withoutSlot {
-		if n.Alive && n.Flat {
-			t.attach(n.ID, feeders[rank%len(feeders)])
-		}
-	}
-	for _, n := range withoutSlot {
-		if n.Alive && !n.Flat {
+	for _, n := range nodes {
+		if n.Alive && !n.Slot {
 			t.attach(n.ID, slices.MinFunc(feeders, t.compareFeeders))
 			feeders = append(feeders, n.ID)
 		}
@@ -107,7 +98,7 @@ func (t Tree) Candidates(id string) []string {
 			own = append(own, n.ID)
 		case n.Slot && !n.Alive:
 			down = append(down, n.ID)
-		case n.Slot, n.Alive && !n.Flat && i < position:
+		case n.Slot, n.Alive && i < position:
 			substitutes = append(substitutes, n.ID)
 		}
 	}

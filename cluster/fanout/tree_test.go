@@ -9,11 +9,11 @@ import (
 	"everpage/deploy/test/randtest"
 )
 
-// lay takes nodes with IDs of one letter. A capital has a slot, "-" marks a dead node, and "6" one of release 0.6.
+// lay takes nodes with IDs of one letter. A capital has a slot, and "-" marks a dead node.
 func lay(text string) Tree {
 	var nodes []Node
 	for word := range strings.FieldsSeq(text) {
-		nodes = append(nodes, Node{ID: word[:1], Slot: word < "a", Alive: !strings.Contains(word, "-"), Flat: strings.Contains(word, "6")})
+		nodes = append(nodes, Node{ID: word[:1], Slot: word < "a", Alive: !strings.Contains(word, "-")})
 	}
 	return Lay(nodes)
 }
@@ -25,9 +25,6 @@ func TestLay(t *testing.T) {
 		"A b- c d e":              "map[A:[c d] c:[e]]",
 		"a b c D":                 "map[D:[a b] a:[c]]",
 		"A- b c":                  "map[]",
-		"A- B6 C6 x6 y6- z6":      "map[B:[x z]]",
-		"A6 b c d6":               "map[A:[d b] b:[c]]",
-		"A b c d6 e6":             "map[A:[d e b] b:[c]]",
 	} {
 		if got := fmt.Sprint(lay(nodes).fed); got != want {
 			t.Errorf("%s: %s, want %s", nodes, got, want)
@@ -36,8 +33,8 @@ func TestLay(t *testing.T) {
 }
 
 func TestCandidates(t *testing.T) {
-	tree := lay("A- B C D e f g h i j6 k l- m")
-	for id, want := range map[string]string{"e": "BCDA", "g": "BfeDCA", "m": "fghiekBCDA"} {
+	tree := lay("A- B C D e f g h i k l- m")
+	for id, want := range map[string]string{"e": "BCDA", "g": "DfeBCA", "m": "efghikBCDA"} {
 		if got := strings.Join(tree.Candidates(id), ""); got != want {
 			t.Errorf("%s may follow %s, want %s", id, got, want)
 		}

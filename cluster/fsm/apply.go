@@ -288,8 +288,8 @@ func (s *State) putNode(c *command.PutNode) error {
 	if c.ID == "" || c.Name == "" || c.PageAddress == "" {
 		return refuse("a node requires an ID, a name and an address")
 	}
-	if c.Format < s.LeastFormat() {
-		return refuse("node %s supports formats up to %d, but the cluster uses %d; run the newer release on it", c.Name, c.Format, s.LeastFormat())
+	if c.Format < s.leastFormat() {
+		return refuse("node %s supports formats up to %d, but the cluster uses %d; run the newer release on it", c.Name, c.Format, s.leastFormat())
 	}
 	if s.Membership.WasRemoved(c.ID) {
 		return refuse("node %s was removed from the cluster; it can join again with an empty data directory", c.Name)

@@ -180,9 +180,9 @@ func LeasePins(s *State, branch uint32) (pins []pg.LSN) {
 	return pins
 }
 
-// LeastFormat returns the format that a member must know. An older release would take a lease of one moment for one
+// leastFormat returns the format that a member must know. An older release would take a lease of one moment for one
 // that holds the horizon.
-func (s *State) LeastFormat() uint32 {
+func (s *State) leastFormat() uint32 {
 	if slices.ContainsFunc(s.Leases, func(l Lease) bool { return l.Moment }) {
 		return max(s.Format, LeaseFormat)
 	}

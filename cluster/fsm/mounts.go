@@ -272,7 +272,3 @@ func keepingMounts(s *State, force bool, change func() error) error {
 	}
 	return RefuseMounted(before, func(l Lease) bool { return s.Lease(l.Number) == nil })
 }
-
-// Forced returns the Force field of a command for which a user has asked for force. Older releases cannot read that
-// field, and have no mounts.
-func Forced(s *State, asked bool) bool { return asked && s.Format >= OperationsFormat }

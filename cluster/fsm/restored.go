@@ -89,20 +89,6 @@ func (s *State) reclaimable() pg.TimelineID {
 	return tli
 }
 
-// WantsReclaim reports whether ReserveTimeline.Reclaim may be set and is worth it. Older releases cannot read a log
-// that has it, so while nodes may still be downgraded, it is used only to save a record, or many history files.
-func (s *State) WantsReclaim(inPlace bool) bool {
-	const margin = 100 // of records, for reservations that are under way; and of history files
-	switch {
-	case !s.AllKnow(TimelineFormat):
-		return false
-	case s.Format >= TimelineFormat:
-		return true
-	}
-	endangered := s.Restored[:max(0, len(s.Restored)-(maxRestored-margin))]
-	return slices.ContainsFunc(endangered, Restored.inPlace) || inPlace && int64(s.NextTimeline)-int64(s.reclaimable()) > margin
-}
-
 // Copy returns the restored copy that matches a timeline, lineage and fork point. The timeline alone is not enough,
 // because a promoted standby may take a reserved number.
 func (s *State) Copy(timeline pg.TimelineID, branch uint32, fork pg.LSN) (Restored, bool) {

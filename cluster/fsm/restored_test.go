@@ -39,33 +39,3 @@ func TestReclaimTimelines(t *testing.T) {
 		t.Errorf("the first restore in place is %+v, found: %t, among %d records; want it without a gap, among %d", r, ok, len(l.s.Restored), maxRestored)
 	}
 }
-
-// An entry with Reclaim ends the way back to older releases.
-func TestReclaimIsUsedOnlyWhenNeeded(t *testing.T) {
-	l := followed(t)
-	wants := func(when string, plain, inPlace bool) {
-		t.Helper()
-		if p, i := l.s.WantsReclaim(false), l.s.WantsReclaim(true); p != plain || i != inPlace {
-			t.Errorf("%s: %t for a plain restore and %t for one in place, want %t and %t", when, p, i, plain, inPlace)
-		}
-	}
-	clones := func(n int) {
-		for range n {
-			l.must(&command.ReserveTimeline{Branch: 1, Fork: 500, Begin: 1 << 24})
-		}
-	}
-	upgrade := func(format uint32) {
-		l.must(&command.PutNode{ID: "a", Name: "n1", PageAddress: "h:1", Format: format})
-		l.must(&command.PutNode{ID: "b", Name: "n2", PageAddress: "h:2", Format: format})
-	}
-	l.must(&command.ReserveTimeline{Branch: 1, Fork: 500, Seconds: 60})
-	upgrade(TimelineFormat)
-	clones(10)
-	wants("after few clones", false, false)
-	clones(200)
-	wants("after many clones", false, true)
-	clones(750)
-	wants("before a restore in place is evicted", true, true)
-	upgrade(CompressedFormat)
-	wants("with older nodes", false, false)
-}

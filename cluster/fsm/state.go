@@ -35,6 +35,10 @@ import (
 //   - 14: primaries whose mount sends the WAL
 const Format = SenderFormat
 
+// MinFormat is the format of release 0.8. A node raises its cluster to it before it serves, so only this package, which
+// replays old entries, knows of earlier ones.
+const MinFormat = SuccessorFormat
+
 // BackupFormat is the cluster format of release 0.6.
 const BackupFormat = 11
 

@@ -108,9 +108,6 @@ func (d *Dialer) DialLocal(ctx context.Context, address string) (net.Conn, error
 	return nil, fmt.Errorf("no trusted node is listening at %s on this machine", address)
 }
 
-// Reachable is [Dialer.Reachable] on the operating system's network.
-func Reachable(ctx context.Context, address string) bool { return new(Dialer).Reachable(ctx, address) }
-
 // Reachable reports whether an address accepts connections.
 func (d *Dialer) Reachable(ctx context.Context, address string) bool {
 	c, err := OrSystem(d.Network).DialContext(ctx, "tcp", address)

@@ -23,7 +23,7 @@ const impostorEnv = "EVERPAGE_TEST_IMPOSTOR"
 
 func TestMain(m *testing.M) {
 	if address := os.Getenv(impostorEnv); address != "" {
-		if _, err := ListenLocal(address); err != nil {
+		if _, err := ListenLocal(nil, address); err != nil {
 			fmt.Println(err)
 			os.Exit(1)
 		}

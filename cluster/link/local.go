@@ -14,14 +14,9 @@ import (
 // The socket of a node is in Linux's abstract namespace. It needs no directory, leaves nothing behind, and can't be reached from the networks that clones have.
 func socketOf(address string) string { return "@everpage/" + address }
 
-// ListenLocal is [ListenLocalOn] for the operating system's network.
-func ListenLocal(addresses ...string) (list []net.Listener, err error) {
-	return ListenLocalOn(nil, addresses...)
-}
-
-// ListenLocalOn listens on the Unix socket of each address. It returns the listeners that it could open, and the joined
+// ListenLocal listens on the Unix socket of each address. It returns the listeners that it could open, and the joined
 // errors of the others, such as sockets already in use.
-func ListenLocalOn(network Network, addresses ...string) (list []net.Listener, err error) {
+func ListenLocal(network Network, addresses ...string) (list []net.Listener, err error) {
 	for _, a := range addresses {
 		l, lerr := OrSystem(network).Listen("unix", socketOf(a))
 		if lerr == nil {

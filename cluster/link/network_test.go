@@ -39,8 +39,8 @@ func TestOtherNetworksProveNoAccount(t *testing.T) {
 	if !d.Reachable(t.Context(), address) {
 		t.Error("the address is not reachable")
 	}
-	if _, err := ListenLocalOn(network, address); !errors.Is(err, errors.ErrUnsupported) {
-		t.Errorf("ListenLocalOn: %v", err)
+	if _, err := ListenLocal(network, address); !errors.Is(err, errors.ErrUnsupported) {
+		t.Errorf("ListenLocal: %v", err)
 	}
 	local, remote := "unix "+socketOf(address), "tcp "+address
 	want := []string{"dial " + local, "dial " + remote, "dial " + local, "dial " + remote, "listen " + local}

@@ -30,15 +30,6 @@ type ChunkReplicas struct {
 	Replicas []int // indexes into the map's nodes, in order of preference
 }
 
-// Single returns the map of a cluster of one node, which keeps every shard.
-func Single(n Node, shards, segmentBlocks uint32) *Map {
-	m := &Map{Epoch: 1, SegmentBlocks: segmentBlocks, Nodes: []Node{n}, Replicas: make([][]int, shards)}
-	for i := range m.Replicas {
-		m.Replicas[i] = []int{0}
-	}
-	return m
-}
-
 // Shard returns the shard of a page.
 func (m *Map) Shard(key pg.PageKey) Shard {
 	return ShardOf(ChunkOf(key, m.SegmentBlocks), uint32(len(m.Replicas)))

@@ -270,3 +270,22 @@ func testSimulation(t *testing.T, sizes []clusterSize) {
 		})
 	}
 }
+
+// Apply makes the change. An added replica is joining.
+func (m Move) Apply(l *Layout) (*Layout, error) {
+	switch m.Kind {
+	case MoveAdd:
+		return l.Add(m.Place, m.Epoch, m.Node, m.Replaces, Joining)
+	case MoveRemove:
+		return l.Remove(m.Place, m.Epoch, m.Node, false)
+	case CancelRemoval:
+		return l.Leave(m.Place, m.Epoch, m.Node, true)
+	case MovePrefer:
+		return l.Prefer(m.Place, m.Epoch, m.Node)
+	case MoveSplit:
+		return l.Split(m.Place.Chunk, m.Epoch, false)
+	case MoveUnsplit:
+		return l.Unsplit(m.Place.Chunk, m.Epoch)
+	}
+	return nil, fmt.Errorf("unknown kind of move %q", m.Kind)
+}

@@ -9,7 +9,7 @@ import (
 // Feeder returns the name of the node from which another takes its WAL. It is empty if there is none, and an address if the
 // status does not list it.
 func Feeder(nodes []*pb.NodeStatus, fed *pb.NodeStatus) string {
-	address := fed.FeederAddress()
+	address := fed.GetFeeder()
 	if address == "" {
 		return ""
 	}

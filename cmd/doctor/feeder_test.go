@@ -9,10 +9,10 @@ import (
 func TestAdviceKeepsTheFeedingTree(t *testing.T) {
 	nodes := []*pb.NodeStatus{
 		{Name: "a", Address: "a:1"},
-		{Name: "b", Address: "b:1", Alive: true, FollowMessage: "from node e:1"},
+		{Name: "b", Address: "b:1", Alive: true, Feeder: new("e:1")},
 		{Name: "c", Address: "c:1", Alive: true, Feeder: new("b:1")},
-		{Name: "d", Address: "d:1", Alive: true, FollowMessage: "from node gone:1"},
-		{Name: "e", Address: "e:1", Alive: true, Feeder: new(""), FollowMessage: "from node a:1"},
+		{Name: "d", Address: "d:1", Alive: true, Feeder: new("gone:1")},
+		{Name: "e", Address: "e:1", Alive: true, Feeder: new("")},
 	}
 	for i, want := range []string{"", "e", "b", "gone:1", ""} {
 		if got := Feeder(nodes, nodes[i]); got != want {

@@ -49,11 +49,11 @@ func acceptFlagAliases(flags *pflag.FlagSet) {
 	if len(aliases) == 0 {
 		return
 	}
-	flags.SetNormalizeFunc(func(f *pflag.FlagSet, name string) pflag.NormalizedName {
+	flags.SetNormalizeFunc(func(_ *pflag.FlagSet, name string) pflag.NormalizedName {
 		if flag, ok := aliases[name]; ok {
 			name = flag
 		}
-		return newestName(f, name)
+		return pflag.NormalizedName(name)
 	})
 }
 

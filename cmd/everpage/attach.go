@@ -11,8 +11,6 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 
 	"everpage/cmd/everpage/internal/prepare"
 	"everpage/cmd/internal/sources"
@@ -226,20 +224,6 @@ func awaitNode(ctx context.Context, g *globals) error {
 
 // attach attaches a primary to the client's source, which it creates if --source names one that does not exist.
 func attach(ctx context.Context, g *globals, client *pageapi.Client, req *pb.AttachRequest) (_ *pb.AttachResponse, created bool, _ error) {
-	if req.Kind != "" { // an older node would ignore the kind, and accept a primary
-		probe := &pb.AttachRequest{Conninfo: req.Conninfo, Kind: req.Kind, NewHistory: req.NewHistory, DryRun: true}
-		resp, _, err := sendAttach(ctx, g, client, probe)
-		if err == nil && resp.Kind != req.Kind {
-			err = errors.New("cannot follow a standby or import a backup until all nodes run a release that supports it")
-		}
-		if err != nil || req.DryRun {
-			return resp, false, err
-		}
-	}
-	return sendAttach(ctx, g, client, req)
-}
-
-func sendAttach(ctx context.Context, g *globals, client *pageapi.Client, req *pb.AttachRequest) (_ *pb.AttachResponse, created bool, _ error) {
 	if g.source != "" && g.source != pageapi.DefaultSource {
 		list, err := g.sources(ctx)
 		if err != nil {
@@ -270,9 +254,6 @@ func addSource(ctx context.Context, g *globals, req *pb.AttachRequest) (*pb.Atta
 		return nil, err
 	}
 	resp, err := admin.AddSource(ctx, &pb.AddSourceRequest{Name: g.source, Conninfo: req.Conninfo, Kind: req.Kind, DryRun: req.DryRun})
-	if status.Code(err) == codes.Unimplemented {
-		return nil, fmt.Errorf("cannot add source %q until all nodes run a release that supports multiple sources: node %s does not", g.source, address)
-	}
 	return resp, pageapi.CallError(address, err)
 }
 

@@ -9,8 +9,6 @@ import (
 	"strings"
 
 	"github.com/spf13/cobra"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 
 	"everpage/cmd/everpage/internal/backups"
 	"everpage/cmd/internal/sources"
@@ -80,7 +78,7 @@ func eachBackup[T any](ctx context.Context, g *globals, run func(*pageapi.Client
 		return nil, nil, err
 	}
 	list, err := admin.ListSources(short, &pb.ListSourcesRequest{})
-	if err != nil && status.Code(err) != codes.Unimplemented { // by a release that has only one source
+	if err != nil {
 		return nil, nil, pageapi.CallError(address, err)
 	}
 	all, err = backups.Each(ctx, backups.Covered(list, g.source), func(s *pb.SourceStatus) (*T, error) {

@@ -3,7 +3,6 @@ package main
 import (
 	"cmp"
 	"context"
-	"crypto/x509"
 	"errors"
 	"fmt"
 	"io"
@@ -13,11 +12,8 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 
 	"everpage/cluster/command"
-	"everpage/cluster/fsm"
 	"everpage/cluster/pki"
 	"everpage/cmd/internal/hint"
 	"everpage/cmd/internal/values"
@@ -240,7 +236,7 @@ masked by an --init script, or a source, whose data it can then read unmasked.`,
 				if err != nil {
 					return err
 				}
-				a, err := issue(ctx, admin, &pb.IssueCertificateRequest{
+				a, err := admin.IssueCertificate(ctx, &pb.IssueCertificateRequest{
 					Name: args[0], Role: role, Seconds: uint64(life / time.Second), Request: request, Sources: sources, Quota: quota,
 				})
 				if err != nil {
@@ -265,25 +261,6 @@ masked by an --init script, or a source, whose data it can then read unmasked.`,
 	c.Flags().StringVar(&out, "out", "", "output `file` (default: NAME.pem)")
 	values.SpanVar(c.Flags(), &life, "life", "`duration` for which the certificate is valid")
 	return c
-}
-
-// issue has a node sign a certificate. A node of an older release would ignore its limit.
-func issue(ctx context.Context, admin pb.AdminServiceClient, r *pb.IssueCertificateRequest) (*pb.IssueCertificateResponse, error) {
-	tooOld := status.Error(codes.FailedPrecondition, fsm.NoLimitsYet)
-	if len(r.Sources) > 0 {
-		if _, err := admin.ListSources(ctx, &pb.ListSourcesRequest{NamesOnly: true}); status.Code(err) == codes.Unimplemented {
-			return nil, tooOld
-		}
-	}
-	resp, err := admin.IssueCertificate(ctx, r)
-	if err != nil {
-		return nil, err
-	}
-	c, err := x509.ParseCertificate(resp.Certificate)
-	if err == nil && !slices.Equal(pki.IdentityOf(c).Sources, r.Sources) {
-		err = tooOld
-	}
-	return resp, err
 }
 
 // certificateView is a certificate as it is printed.

@@ -38,7 +38,7 @@ func TestMistakesHaveTheirExitCode(t *testing.T) {
 // A flag wins over the environment, which wins over the file.
 func TestFlagsEnvironmentAndFile(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "everpage.yaml")
-	if err := os.WriteFile(file, []byte("server: file:1\ntimeout: 3s\nquiet: true\nspool-keep: 7\n"), 0o600); err != nil {
+	if err := os.WriteFile(file, []byte("server: file:1\ntimeout: 3s\nquiet: true\nwal-keep-size: 7\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	complete := func(args ...string) (*globals, error) {
@@ -74,11 +74,11 @@ func TestFlagsEnvironmentAndFile(t *testing.T) {
 // Sizes are read alike wherever they are given; what can't be read is named, with an example.
 func TestSizesOfFlagsEnvironmentAndFile(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "everpage.yaml")
-	if err := os.WriteFile(file, []byte("disk-budget: 50GB\nrun: 33554432\ncache: 1.5GB\njoin: [a:1, b:2]\n"), 0o600); err != nil {
+	if err := os.WriteFile(file, []byte("disk-budget: 50GB\nmemtable-size: 33554432\ncache: 1.5GB\njoin: [a:1, b:2]\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	t.Setenv("EVERPAGE_CONFIG", file)
-	t.Setenv("EVERPAGE_SPOOL_KEEP", "512MiB")
+	t.Setenv("EVERPAGE_WAL_KEEP_SIZE", "512MiB")
 	serve, _, err := newRoot().Find([]string{"serve"})
 	if err != nil {
 		t.Fatal(err)
@@ -96,33 +96,10 @@ func TestSizesOfFlagsEnvironmentAndFile(t *testing.T) {
 			t.Errorf("--%s is %s, want %s", name, got, want)
 		}
 	}
-	t.Setenv("EVERPAGE_SPOOL_KEEP", "much")
+	t.Setenv("EVERPAGE_WAL_KEEP_SIZE", "much")
 	for _, args := range [][]string{{"serve", "--disk-budget", "50XB"}, {"serve"}, {"bench", "ingest", "--cache", "-1"}} {
 		if code, err := invoke(t, t.Context(), args...); code != exitUsage || !strings.Contains(err.Error(), "50GB or 512MiB") {
 			t.Errorf("%v: exit code %d, %v", args, code, err)
 		}
-	}
-}
-
-// Flags that have a better name now go on working under the first one, but help shows the better one.
-func TestFirstNames(t *testing.T) {
-	for first, now := range firstNames {
-		serve, _, err := newRoot().Find(map[string][]string{"run": {"serve"}, "spool-keep": {"serve"}, "door": {"branch", "url"}}[first])
-		if err != nil {
-			t.Fatal(err)
-		}
-		if err := serve.ParseFlags([]string{"--" + first, "7MB"}); err != nil {
-			t.Fatal(err)
-		}
-		if got := serve.Flags().Lookup(now).Value.String(); got != "7MB" {
-			t.Errorf("--%s 7MB sets --%s to %s", first, now, got)
-		}
-		if help := serve.UsageString(); strings.Contains(help, "--"+first+" ") || !strings.Contains(help, "--"+now+" ") {
-			t.Errorf("the help shows --%s, or not --%s", first, now)
-		}
-	}
-	c, _, err := newRoot().Find([]string{"node", "survive"})
-	if err != nil || c.Name() != "force-new-cluster" {
-		t.Errorf("node survive: found %v, %v", c.Name(), err)
 	}
 }

@@ -30,14 +30,6 @@ func readConfig(path string) (map[string]fileValue, error) {
 	if err := decoder.Decode(&more); len(more) > 0 || err != nil && !errors.Is(err, io.EOF) {
 		return nil, fmt.Errorf("%s: the file has more than one YAML document: remove the line \"---\" between them", path)
 	}
-	for first, now := range firstNames {
-		if v, ok := values[first]; ok {
-			delete(values, first)
-			if _, ok := values[now]; !ok {
-				values[now] = v
-			}
-		}
-	}
 	return values, nil
 }
 

@@ -2,7 +2,6 @@ package main
 
 import (
 	"bufio"
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -52,28 +51,11 @@ type globals struct {
 	task   fromstore.Task    // of restore --from-store
 }
 
-// firstNames are flags that have a better name now. The first one goes on working, in the environment and in the file, too.
-var firstNames = map[string]string{"run": "memtable-size", "spool-keep": "wal-keep-size", "door": "endpoint"}
-
-func newestName(_ *pflag.FlagSet, name string) pflag.NormalizedName {
-	return pflag.NormalizedName(cmp.Or(firstNames[name], name))
-}
-
-// fromEnv is the value of a flag in the environment, by any name that the flag has had.
+// fromEnv returns the variable of a flag, and its value in the environment.
 func fromEnv(flag string) (env, value string, ok bool) {
-	names := []string{flag}
-	for first, now := range firstNames {
-		if now == flag {
-			names = append(names, first)
-		}
-	}
-	for _, name := range names {
-		env = "EVERPAGE_" + strings.ToUpper(strings.ReplaceAll(name, "-", "_"))
-		if value, ok = os.LookupEnv(env); ok {
-			return env, value, true
-		}
-	}
-	return "", "", false
+	env = "EVERPAGE_" + strings.ToUpper(strings.ReplaceAll(flag, "-", "_"))
+	value, ok = os.LookupEnv(env)
+	return env, value, ok
 }
 
 func (g *globals) flags(f *pflag.FlagSet) {

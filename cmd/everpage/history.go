@@ -172,7 +172,7 @@ and "everpage history undrop" cancels the deletion.`,
 			}
 			v := historyViews(going)
 			points, err := listPoints(cmd.Context(), g)
-			if err != nil && pageapi.CodeOf(err) != pageapi.Invalid { // an older release does not know the call
+			if err != nil {
 				return err
 			}
 			for _, p := range points {

@@ -146,7 +146,6 @@ export EVERPAGE_ALLOW_NODE_ACCOUNT=true`,
 	}
 	root.SetFlagErrorFunc(flagError)
 	g.flags(root.PersistentFlags())
-	root.SetGlobalNormalizationFunc(newestName)
 	_ = root.RegisterFlagCompletionFunc("source", g.completeSource) // it fails only for an unknown flag
 	addCommands(root, g)
 	g.noteImpliedSource(root)

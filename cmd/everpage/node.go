@@ -63,7 +63,7 @@ only that source's nodes and figures are listed.`,
 					v.Nodes = append(v.Nodes, nodeJSON(n, st.Nodes))
 				}
 				if g.source == "" {
-					all, err := listUnlessSole(ctx, admin)
+					all, err := admin.ListSources(ctx, &pb.ListSourcesRequest{UnlessSoleDefault: true})
 					if err != nil {
 						return err
 					}

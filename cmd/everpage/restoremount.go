@@ -290,7 +290,6 @@ func (r *restore) manage(cmd *cobra.Command) error {
 			return err
 		}
 	}
-	warnOfOldMount(cmd.ErrOrStderr(), dir)
 	if err := r.g.print(cmd.OutOrStdout(), v, v.print); err != nil {
 		return err
 	}
@@ -309,13 +308,6 @@ func (r *restore) checkStanding(ctx context.Context, v *mountedDirectory, entry 
 	warning, err := home.CheckStanding(ctx, entry, r.allowReplaced)
 	v.Problem = target.JoinNotes(warning, v.Problem)
 	return err
-}
-
-// warnOfOldMount recognizes a mount process of release 0.5 by its link to the WAL.
-func warnOfOldMount(w io.Writer, dir string) {
-	if target, _ := os.Readlink(filepath.Join(dir, "pg_wal")); target == filepath.Join(clone.OverlayOf(dir), "pg_wal") {
-		fmt.Fprintf(w, "warning: %s is still mounted by release 0.5, which can lose writes on a full disk: stop its server, run umount on it, and repeat this command\n", dir)
-	}
 }
 
 // mountAgain makes a restore available. If --server has its pages, it waits for the supervisor to notice that too.

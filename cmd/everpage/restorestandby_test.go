@@ -13,12 +13,13 @@ import (
 	"testing"
 	"time"
 
-	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
 	"everpage/cluster/link"
 	"everpage/cluster/placement"
+	"everpage/cluster/placement/placementtest"
+	"everpage/deploy/test/pagetest"
 	"everpage/pageapi"
 	"everpage/pageapi/datadir"
 	pb "everpage/pageapi/pagepb/everpage/v1"
@@ -68,11 +69,7 @@ func newStandbyRestore(t *testing.T) *restore {
 		t.Fatal(err)
 	}
 	history := emptyHistory{address: l.Addr().String()}
-	server := grpc.NewServer(pageapi.ServerOptions()...)
-	pb.RegisterPageServiceServer(server, pageapi.NewServer(history).WithCluster(history))
-	pb.RegisterAdminServiceServer(server, removedWAL{})
-	go func() { _ = server.Serve(l) }() // until Stop
-	t.Cleanup(server.Stop)
+	pagetest.Serve(t, l, pageapi.NewServer(history).WithCluster(history), removedWAL{})
 	client, err := clientOf([]string{history.address}, link.Access{Insecure: true})
 	if err != nil {
 		t.Fatal(err)
@@ -106,7 +103,7 @@ func (emptyHistory) Identity() pageapi.Identity {
 }
 
 func (h emptyHistory) Map() *placement.Map {
-	return placement.Single(placement.Node{Name: "n1", Address: h.address}, 1, pg.SegmentBlocks)
+	return placementtest.Single(placement.Node{Name: "n1", Address: h.address}, 1, pg.SegmentBlocks)
 }
 
 func (emptyHistory) Fingerprint(context.Context, pageapi.Position, time.Duration) (pageapi.Fingerprint, error) {

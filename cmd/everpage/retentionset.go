@@ -75,9 +75,6 @@ last. Older histories are kept in full until "everpage history drop" deletes the
 					return err
 				}
 				retain.Warn(cmd.ErrOrStderr(), resp.Warning)
-				if !req.KeepWindow { // older releases do not repeat it
-					resp.Seconds, resp.WalBytes = req.Seconds, req.WalBytes
-				}
 				v := struct {
 					retain.Policy
 					Oldest pg.LSN `json:"oldest_lsn"`

@@ -87,11 +87,11 @@ func (g *globals) describeShard(ctx context.Context, shard uint32) (shardView, e
 	return v, nil
 }
 
-// addChunks sums up the shard's chunks by relation. An older node lists those of other shards too.
+// addChunks sums up the shard's chunks by relation.
 func (v *shardView) addChunks(chunks []*pb.ChunkInfo, names map[pg.RelFileLocator]pgcatalog.Named) {
 	sizes := map[string]uint64{}
 	for _, c := range chunks {
-		if c.Shard != v.Shard || c.Apart || c.Blocks == 0 {
+		if c.Apart || c.Blocks == 0 {
 			continue
 		}
 		name := c.Name

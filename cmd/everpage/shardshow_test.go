@@ -15,7 +15,7 @@ func TestShardSumsItsChunksByRelation(t *testing.T) {
 	}
 	apart := chunk("1.3", 1, 7, 50)
 	apart.Apart = true
-	chunks := []*pb.ChunkInfo{chunk("2", 2, 7, 3), chunk("1", 1, 7, 2), chunk("1_vm", 1, 7, 2), chunk("1.1", 1, 8, 50), chunk("3", 3, 7, 0), apart}
+	chunks := []*pb.ChunkInfo{chunk("2", 2, 7, 3), chunk("1", 1, 7, 2), chunk("1_vm", 1, 7, 2), chunk("3", 3, 7, 0), apart}
 	orders := pgcatalog.Named{RelName: pgcatalog.RelName{Database: "shop", Schema: "public", Relation: "orders"}}
 
 	v := shardView{Shard: 7}

@@ -8,8 +8,6 @@ import (
 	"io"
 
 	"github.com/spf13/cobra"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 
 	"everpage/cmd/everpage/internal/sourcelist"
 	"everpage/pageapi"
@@ -70,16 +68,8 @@ func severalSources(ctx context.Context, c *pageapi.Client) (*pb.ListSourcesResp
 	if err != nil {
 		return nil, err
 	}
-	resp, err := listUnlessSole(ctx, admin)
-	return resp, pageapi.CallError(address, err)
-}
-
-func listUnlessSole(ctx context.Context, admin pb.AdminServiceClient) (*pb.ListSourcesResponse, error) {
 	resp, err := admin.ListSources(ctx, &pb.ListSourcesRequest{UnlessSoleDefault: true})
-	if status.Code(err) == codes.Unimplemented { // a release that has only the default source
-		return &pb.ListSourcesResponse{}, nil
-	}
-	return resp, err
+	return resp, pageapi.CallError(address, err)
 }
 
 // amongSources is the part of a command's JSON output that a cluster with only the default source lacks.

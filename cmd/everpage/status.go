@@ -341,7 +341,7 @@ func printStatus(w io.Writer, st *pb.StatusResponse, source string) error {
 	if f.Major != 0 {
 		add("server", fmt.Sprintf("PostgreSQL %d, system identifier %d, timeline %d", f.Major, f.SystemIdentifier, f.Timeline))
 	}
-	if f.FeederAddress() == "" {
+	if f.GetFeeder() == "" {
 		add("slot", f.Slot)
 	}
 	lsn := func(name string, at uint64) {

@@ -38,7 +38,7 @@ source: its objects stay in the object store, and you must drop its replication 
 				return usageError{errors.New("--data is required: specify the data directory of the surviving node")}
 			}
 			cfg.Logger = slog.New(slog.DiscardHandler)
-			lost, err := node.MakeAloneWithout(cfg, abandon)
+			lost, err := node.MakeAlone(cfg, abandon)
 			if err != nil {
 				return err
 			}

@@ -34,7 +34,7 @@ func unusedKeys(t *testing.T, file string, args ...string) string {
 func TestUnusedKeysAreExplained(t *testing.T) {
 	t.Setenv("EVERPAGE_ZONE", "a")
 	for file, want := range map[string]string{
-		"data: d\nspool-keep: 1GB\ninsecure: true\nsql: :5433\nhba: rules": "",
+		"data: d\nwal-keep-size: 1GB\ninsecure: true\nsql: :5433\nhba: rules": "",
 
 		"daily: 30\nmonthly: 12": `[daily monthly]: a flag of "everpage retention set", read only from the command line => ` +
 			"no key of a node does this, so remove it from the file, and run: everpage retention set --daily 30 --monthly 12 --source default",

@@ -9,8 +9,6 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
 
 	"everpage/cmd/internal/values"
 	"everpage/cmd/target"
@@ -98,9 +96,6 @@ collect them.
 					return err
 				}
 				resp, err := admin.Activity(ctx, req)
-				if status.Code(err) == codes.Unimplemented {
-					return pageapi.Errorf(pageapi.Invalid, "node %s runs an older release, which does not collect WAL statistics; upgrade it, or specify another node with --server", address)
-				}
 				if err != nil {
 					return pageapi.CallError(address, err)
 				}

@@ -9,11 +9,9 @@ import (
 )
 
 // MakeAlone makes the node in cfg.Data the only member of its cluster, for use after the permanent loss of a quorum.
-// The node must be stopped. It returns the names of the nodes that were removed.
-func MakeAlone(cfg Config) (lost []string, err error) { return MakeAloneWithout(cfg, nil) }
-
-// MakeAloneWithout is like [MakeAlone], but also removes the given sources, which the node does not host.
-func MakeAloneWithout(cfg Config, sources []string) (lost []string, err error) {
+// The node must be stopped. It removes the given sources, which the node does not host, and returns the names of the
+// nodes that were removed.
+func MakeAlone(cfg Config, sources []string) (lost []string, err error) {
 	if err := cfg.complete(); err != nil {
 		return nil, err
 	}
@@ -25,7 +23,7 @@ func MakeAloneWithout(cfg Config, sources []string) (lost []string, err error) {
 		return nil, err
 	}
 	defer func() { err = errors.Join(err, lock.Close()) }()
-	return cluster.MakeAloneWithout(cluster.Config{Dir: filepath.Join(cfg.Data, clusterDir), Name: cfg.Node, Cluster: cfg.Cluster, Logger: cfg.Logger}, sources, func(name string) (string, error) {
+	return cluster.MakeAlone(cluster.Config{Dir: filepath.Join(cfg.Data, clusterDir), Name: cfg.Node, Cluster: cfg.Cluster, Logger: cfg.Logger}, sources, func(name string) (string, error) {
 		return stream.NodeSlot(cfg.Cluster, name)
 	})
 }

@@ -12,7 +12,6 @@ import (
 
 	"everpage/cluster"
 	"everpage/cluster/command"
-	"everpage/cluster/fsm"
 	"everpage/cluster/link"
 	"everpage/cluster/pki"
 	"everpage/cmd/node/internal/duty"
@@ -175,7 +174,7 @@ func (n *node) listenLocal() []net.Listener {
 			}
 		}
 	}
-	list, err := link.ListenLocalOn(n.cfg.Network, addresses...)
+	list, err := link.ListenLocal(n.cfg.Network, addresses...)
 	if err != nil {
 		n.cfg.Logger.Warn("another process holds this node's local socket; commands on this machine may need a certificate", "error", err)
 	}
@@ -216,7 +215,7 @@ func (n *node) plainAt(address string) bool {
 // them from each other.
 func (n *node) agreeKeys(ctx context.Context) error {
 	s := n.cluster.State()
-	if n.keys.Version() == 0 || len(s.Nodes) != 1 || !s.AllKnow(fsm.SecureFormat) || n.keys.Digest() == s.Security.Digest {
+	if n.keys.Version() == 0 || len(s.Nodes) != 1 || n.keys.Digest() == s.Security.Digest {
 		return nil
 	}
 	if known, err := n.keys.TakeNext(s.Security.Digest); known || err != nil {

@@ -122,6 +122,9 @@ func runOnce(ctx context.Context, cfg Config, beside func(context.Context, Runni
 	}
 	n.joined.Store(n.cluster)
 	defer func() { err = errors.Join(err, n.cluster.Close()) }()
+	if n.cluster.State().Format < fsm.MinFormat {
+		return n.upgradeCluster(ctx, listeners)
+	}
 	if member {
 		if err := n.admitObjects(ctx, false, true); err != nil {
 			return err

@@ -14,7 +14,7 @@ func Restarting(ctx context.Context) bool { return startsOver(context.Cause(ctx)
 
 func startsOver(err error) bool {
 	_, stranded := errors.AsType[*follow.StrandedError](err)
-	return stranded || errors.Is(err, errRoomAgain)
+	return stranded || errors.Is(err, errRoomAgain) || errors.Is(err, errUpgraded)
 }
 
 // discardStranded deletes the local copy of a history, if a source has stopped for that reason. The source's page store

@@ -86,7 +86,7 @@ func (n *node) openSource(id string, backend *objectstore.Backend) (_ *source, e
 	cfg := &n.cfg
 	s.store, err = chunk.Open(chunk.Options{
 		Dir: s.path(storeDir), RedoerOf: s.redoers.of, Logger: s.log, Shared: &n.shared.stores, CacheBytes: cfg.CacheBytes, MemtableBytes: cfg.RunBytes,
-		DiskBytes: int64(cfg.DiskBudget), ReserveBytes: cfg.spare(), PlainImages: state.Format < fsm.CompressedFormat,
+		DiskBytes: int64(cfg.DiskBudget), ReserveBytes: cfg.spare(),
 		SegmentBlocks: cfg.SegmentBlocks, Shards: cfg.Shards, Checksum: pg.Checksum, Took: n.reads.Took,
 		Fatal: func(msg string) {
 			s.log.Error("shutting down after a page store failure; "+
@@ -265,9 +265,6 @@ func (s *source) watch(ctx context.Context) error {
 		s.duties.Report(duty.Maintain, "applying the cluster state", s.follower.Refresh(state))
 		s.services.Refresh(state)
 		s.reportDeferred(state)
-		if state.Format >= fsm.CompressedFormat {
-			s.duties.Report(duty.Housekeeping, "upgrading the page store format", s.store.Upgrade())
-		}
 		select {
 		case <-ctx.Done():
 			return ctx.Err()

@@ -215,8 +215,7 @@ groups:
           summary: "{{ $labels.instance }} exceeds its disk budget"
           description: Only pages that are in the object store can be evicted. `everpage status` shows what has not been uploaded.
       - alert: EverpageDestructiveTransaction
-        # Nodes of release 0.4 have only the second counter, which includes routine.
-        expr: max by (job, source, kind) (increase(everpage_unusual_destructive_transactions_total[15m]) or increase(everpage_destructive_transactions_total[15m])) > 0
+        expr: max by (job, source, kind) (increase(everpage_unusual_destructive_transactions_total[15m])) > 0
         labels: {severity: ticket}
         annotations:
           summary: 'Source {{ or $labels.source "default" }}: a transaction destroyed data ({{ $labels.kind }})'

@@ -30,7 +30,7 @@ func Begin(ctx context.Context, t *datadir.Tree, from Origin, dir string, owner 
 	}
 	from.LSN, from.Major, from.Checksums = t.At, t.Major, t.Checksums
 	from.Tablespaces = t.Tablespaces()
-	from.Format = from.leastFormat()
+	from.Format = logFormat
 	origin, err := json.MarshalIndent(from, "", "  ")
 	if err != nil {
 		return err

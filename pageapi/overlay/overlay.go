@@ -92,19 +92,6 @@ const (
 	logFormat      = 4 // see metaLog
 )
 
-// leastFormat is that of a new overlay, which has no page map yet. The supervisor that mounts it may still run an earlier release.
-func (o *Origin) leastFormat() int {
-	switch {
-	case o.IsDisposable():
-		return logFormat
-	case o.Registration != nil && o.Registration.KeepsLimit:
-		return columnsFormat
-	case o.Limit > 0, len(o.Tablespaces) > 0, o.Registration != nil:
-		return evictionFormat
-	}
-	return firstFormat
-}
-
 // ReadOrigin reads the origin of an overlay.
 func ReadOrigin(dir string) (o Origin, err error) {
 	b, err := os.ReadFile(path.Join(dir, originFile))

@@ -66,16 +66,6 @@ func Storage(p pg.Page, id pg.ItemID) ([]byte, error) {
 	return p[start:end:end], nil
 }
 
-// Special returns the access method's own area at the page's end, at least size bytes (PageGetSpecialPointer). It
-// borrows the page.
-func Special(p pg.Page, size int) ([]byte, error) {
-	sp := int(p.Special())
-	if len(p) != pg.BlockSize || sp < pg.PageHeaderSize || sp > pg.BlockSize-size {
-		return nil, fmt.Errorf("%w: special %d, want an area of %d bytes", ErrHeader, sp, size)
-	}
-	return p[sp:], nil
-}
-
 // DecodeOffsets appends to dst the packed offset numbers of a record (two bytes each, any alignment). An odd last byte
 // is ignored: the caller has checked the length.
 func DecodeOffsets(dst []pg.OffsetNumber, raw []byte) []pg.OffsetNumber {
@@ -84,15 +74,3 @@ func DecodeOffsets(dst []pg.OffsetNumber, raw []byte) []pg.OffsetNumber {
 	}
 	return dst
 }
-
-// FreeSpace returns the space left for one item's data, excluding its line pointer (PageGetFreeSpace).
-func FreeSpace(p pg.Page) int {
-	space := int(p.Upper()) - int(p.Lower())
-	if space < pg.ItemIDSize {
-		return 0
-	}
-	return space - pg.ItemIDSize
-}
-
-// ExactFreeSpace returns the space between the line pointers and the items (PageGetExactFreeSpace).
-func ExactFreeSpace(p pg.Page) int { return max(0, int(p.Upper())-int(p.Lower())) }

@@ -8,6 +8,7 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -237,7 +238,7 @@ func TestPreflight(t *testing.T) {
 		return p, needs(p)
 	}
 	p, n := plan(s.ConnString("postgres"))
-	if p.Ready() || n["wal_level"].State != stream.Missing || n["wal_level"].Fix[0] != "ALTER SYSTEM SET wal_level = replica;" || n["max_wal_senders"].State != stream.Missing ||
+	if isReady(p) || n["wal_level"].State != stream.Missing || n["wal_level"].Fix[0] != "ALTER SYSTEM SET wal_level = replica;" || n["max_wal_senders"].State != stream.Missing ||
 		n["full_page_writes"].State != stream.Advised || n["max_slot_wal_keep_size"].State != stream.Advised || n["max_replication_slots"].State != stream.Met {
 		t.Fatalf("%+v", p)
 	}
@@ -255,11 +256,11 @@ func TestPreflight(t *testing.T) {
 		t.Fatal(err)
 	}
 	p, n = plan(s.ConnString("postgres"))
-	if !p.Ready() || p.DatabaseBytes < 20<<20 || p.Databases != 4 || p.Server.SystemID == 0 || n["role with REPLICATION and LOGIN"].State != stream.Met || n["max_slot_wal_keep_size"].State != stream.Met {
+	if !isReady(p) || p.DatabaseBytes < 20<<20 || p.Databases != 4 || p.Server.SystemID == 0 || n["role with REPLICATION and LOGIN"].State != stream.Met || n["max_slot_wal_keep_size"].State != stream.Met {
 		t.Fatalf("%+v", p)
 	}
 	p, n = plan(strings.ReplaceAll(s.ConnString("postgres"), "user=postgres", "user=limited"))
-	if r := n["role with REPLICATION and LOGIN"]; p.Ready() || r.State != stream.Missing || r.Fix[0] != `ALTER ROLE "limited" REPLICATION;` || p.DatabaseBytes != -1 || n["disk for the base backup"].State != stream.Unknown {
+	if r := n["role with REPLICATION and LOGIN"]; isReady(p) || r.State != stream.Missing || r.Fix[0] != `ALTER ROLE "limited" REPLICATION;` || p.DatabaseBytes != -1 || n["disk for the base backup"].State != stream.Unknown {
 		t.Fatalf("%+v", p)
 	}
 	const grants = "grants for the configuration"
@@ -269,7 +270,7 @@ func TestPreflight(t *testing.T) {
 	s.MustSQL(t, "postgres", n[grants].Fix...)
 	s.MustSQL(t, "postgres", `alter role limited replication`, `grant pg_read_all_stats to limited`)
 	p, n = plan(strings.ReplaceAll(s.ConnString("postgres"), "user=postgres", "user=limited"))
-	if !p.Ready() || p.DatabaseBytes < 20<<20 || n[grants].State != stream.Met {
+	if !isReady(p) || p.DatabaseBytes < 20<<20 || n[grants].State != stream.Met {
 		t.Fatalf("%+v", p)
 	}
 	if _, err := stream.Preflight(t.Context(), stream.PlanOptions{Conninfo: "host=127.0.0.1 port=" + pgtest.ClosedPort(), Cluster: "main", Node: "a"}); !errors.Is(err, stream.ErrUnreachable) {
@@ -286,4 +287,8 @@ func TestPreflightReportsAnErrorOnce(t *testing.T) {
 	if err == nil || strings.Count(err.Error(), "connection refused") != 1 {
 		t.Fatalf("error %v", err)
 	}
+}
+
+func isReady(p stream.Plan) bool {
+	return !slices.ContainsFunc(p.Needs, func(n stream.Need) bool { return n.State == stream.Missing })
 }

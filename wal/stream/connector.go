@@ -6,8 +6,6 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5/pgconn"
-
-	"everpage/wal/pg"
 )
 
 // This file decides which network carries the connections to servers. Every connection is made by a Connector.
@@ -38,24 +36,4 @@ func (via Connector) dialFunc() pgconn.DialFunc {
 // Connect is [Connector.Connect] on the operating system's network.
 func Connect(ctx context.Context, conninfo string, mode Mode, applicationName string) (*Conn, error) {
 	return Connector{}.Connect(ctx, conninfo, mode, applicationName)
-}
-
-// ConnectOne is [Connector.ConnectOne] on the operating system's network.
-func ConnectOne(ctx context.Context, conninfo string, mode Mode, applicationName string, l ServerIdentity) (*Conn, error) {
-	return Connector{}.ConnectOne(ctx, conninfo, mode, applicationName, l)
-}
-
-// ReadActivity is [Connector.ReadActivity] on the operating system's network.
-func ReadActivity(ctx context.Context, conninfo string, id ServerIdentity) (Activity, error) {
-	return Connector{}.ReadActivity(ctx, conninfo, id)
-}
-
-// SynchronousNames is [Connector.SynchronousNames] on the operating system's network.
-func SynchronousNames(ctx context.Context, conninfo string, line ServerIdentity) (string, error) {
-	return Connector{}.SynchronousNames(ctx, conninfo, line)
-}
-
-// StandbyBackupEnd is [Connector.StandbyBackupEnd] on the operating system's network.
-func StandbyBackupEnd(ctx context.Context, conninfo, applicationName string, b BackupStart) (pg.LSN, error) {
-	return Connector{}.StandbyBackupEnd(ctx, conninfo, applicationName, b)
 }

@@ -38,14 +38,9 @@ var ownPlace = []string{"data_directory", "config_file", "hba_file", "ident_file
 const maxConfFile = 1 << 20
 
 // ReadFiles reads the configuration files over an SQL connection, and redacts passwords. known holds the previously
-// known files, which are needed to derive the contents if the role may not read files.
-func ReadFiles(ctx context.Context, c *Conn, known map[string][]byte) (ServerFiles, error) {
-	return ReadCheckedFiles(ctx, c, known, nil)
-}
-
-// ReadCheckedFiles is like ReadFiles with a check for the lines of pg_hba.conf, which is used if the role cannot ask
-// the server whether they are valid.
-func ReadCheckedFiles(ctx context.Context, c *Conn, known map[string][]byte, checkHBA func(pg.HBALine, pg.Major) error) (ServerFiles, error) {
+// known files, which are needed to derive the contents if the role may not read files. checkHBA, if not nil, checks the
+// lines of pg_hba.conf if the role cannot ask the server whether they are valid.
+func ReadFiles(ctx context.Context, c *Conn, known map[string][]byte, checkHBA func(pg.HBALine, pg.Major) error) (ServerFiles, error) {
 	r := fileReader{c: c, known: known, checkHBA: checkHBA, out: ServerFiles{Files: map[string][]byte{}}, fetched: map[string]fetchedFile{}}
 	// Paths and values are bytes: in this encoding the server sends them as they are. ALTER DATABASE SET role must not
 	// take away the privileges of the role that logged in.

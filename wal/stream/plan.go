@@ -72,16 +72,6 @@ type Plan struct {
 	Needs         []Need       `json:"needs"`
 }
 
-// Ready reports whether nothing is missing.
-func (p Plan) Ready() bool {
-	for _, n := range p.Needs {
-		if n.State == Missing {
-			return false
-		}
-	}
-	return true
-}
-
 // Preflight checks the prerequisites for following a server, without changing anything. It uses both a replication and
 // an SQL connection, and reports checks that it could not perform as Unknown. It returns an error if neither connection
 // succeeds.

@@ -11,7 +11,7 @@ import (
 // A clone does not run as the account of a node, unless the caller allows that.
 func TestAccountOfANode(t *testing.T) {
 	here, elsewhere := "127.0.0.1:"+rand.Text(), "192.0.2.1:5430"
-	listeners, err := link.ListenLocal(here)
+	listeners, err := link.ListenLocal(nil, here)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -260,16 +260,10 @@ func (h Home) getProcesses(name string) (p processes, err error) {
 	if errors.Is(err, fs.ErrNotExist) {
 		return p, nil
 	}
-	var stored struct {
-		processes
-		Starting *process `json:"starting"` // an earlier release recorded a sandbox here until it was released
+	if err != nil {
+		return p, err
 	}
-	if err == nil {
-		err = json.Unmarshal(b, &stored)
-	}
-	if p = stored.processes; stored.Starting.alive() {
-		p.Server = stored.Starting
-	}
+	err = json.Unmarshal(b, &p)
 	return p, err
 }
 

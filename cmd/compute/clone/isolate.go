@@ -113,9 +113,6 @@ func (c *Clone) sandboxOf(ctx context.Context, h Home, namespaces bool) sandbox.
 	s.Read = slices.Concat(software, c.Allowed.Read)
 	s.Write = slices.Concat([]string{c.pgdata(h), c.socketDir(h)}, c.Allowed.Write)
 	s.Sockets = c.socketDir(h)
-	if c.Mounted { // a mount process of release 0.5, which may still be running, has a link to it
-		s.Write = append(s.Write, filepath.Join(h.data(c.Name), "pg_wal"))
-	}
 	if c.Partial {
 		s.Supply = h.supplyOf(c.Name)
 	}

@@ -198,16 +198,6 @@ func TestWaitForProcess(t *testing.T) {
 	defer p.reap()
 	defer p.kill()
 
-	// An earlier release recorded a sandbox as starting, beside the server before it.
-	h := storeClone(t, `"phase": "ready"`)
-	record := fmt.Sprintf(`{"server": {"pid": %d, "start": 1}, "starting": {"pid": %[1]d, "start": %d}}`, p.PID, p.Start)
-	if err := os.WriteFile(h.processes("a"), []byte(record), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	if got, err := h.getProcesses("a"); err != nil || !got.Server.alive() {
-		t.Errorf("adopted %+v; error: %v", got.Server, err)
-	}
-
 	if err := (&process{PID: p.PID, Start: 1}).wait(t.Context()); err != nil {
 		t.Errorf("waiting for an earlier process with the same ID: %v", err)
 	}

@@ -66,7 +66,7 @@ func (c *Client) checkResize(ctx context.Context, entry *Clone, current, limit i
 	status := c.home.mountStatus(entry.Name)
 	for status.LimitBytes == 0 { // it may have just started
 		if retry.Sleep(ctx, resizePoll) != nil {
-			return fmt.Errorf("the limit of %s is unchanged, because its mount runs a release before 0.7 or does not respond; %s", entry.Dir, entry.restartAdvice())
+			return fmt.Errorf("the limit of %s is unchanged, because its mount does not respond; %s", entry.Dir, entry.restartAdvice())
 		}
 		status = c.home.mountStatus(entry.Name)
 	}

@@ -39,7 +39,7 @@ func TestResizeRefusals(t *testing.T) {
 	h, c := storeRestore(t)
 	expired, cancel := context.WithCancel(t.Context())
 	cancel()
-	says(t, (&Client{home: h}).checkResize(expired, c, 1<<30, 0), "a release before 0.7")
+	says(t, (&Client{home: h}).checkResize(expired, c, 1<<30, 0), "does not respond")
 	says(t, c.checkRoomForAll(MountStatus{RemoteBytes: 1 << 60}, walSizes{}), "not enough disk space for all pages")
 	says(t, c.checkRoomForLimit(MountStatus{}, 1<<60), "not enough disk space")
 	if err := c.checkRoomForLimit(MountStatus{UsedBytes: 1 << 60}, 1<<60); err != nil {

@@ -7,7 +7,6 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"strconv"
 	"strings"
 
 	"everpage/pageapi/fusefs"
@@ -88,43 +87,13 @@ func (c *Clone) mountUsers() (users []mountUser) {
 			users = append(users, u)
 		}
 	}
-	return append(users, c.serversBesideMount()...)
+	return users
 }
 
 func mountUserOf(pid int) (u mountUser, running bool) {
 	start, startErr := startOf(pid)
 	command, commandErr := os.ReadFile(fmt.Sprintf("/proc/%d/comm", pid))
 	return mountUser{&process{PID: pid, Start: start}, strings.TrimSpace(string(command))}, startErr == nil && commandErr == nil
-}
-
-// serversBesideMount finds the servers that have files of the overlay itself open. A mount of release 0.5 has no label, but
-// lets its server write the WAL there.
-func (c *Clone) serversBesideMount() (servers []mountUser) {
-	dirs, _ := filepath.Glob("/proc/[0-9]*") // the pattern is valid
-	for _, dir := range dirs {
-		pid, _ := strconv.Atoi(filepath.Base(dir))
-		if u, running := mountUserOf(pid); running && u.isServer() && hasOpenBelow(dir, OverlayOf(c.Dir)) {
-			servers = append(servers, u)
-		}
-	}
-	return servers
-}
-
-// hasOpenBelow reports whether the process with a directory in /proc has a file below dir open.
-func hasOpenBelow(proc, dir string) bool {
-	descriptors, _ := filepath.Glob(proc + "/fd/*")
-	for _, descriptor := range descriptors {
-		target, _ := os.Readlink(descriptor)
-		if !strings.HasPrefix(target, dir+"/") {
-			continue
-		}
-		theirs, theirErr := os.Stat(descriptor)
-		ours, ourErr := os.Stat(target)
-		if theirErr == nil && ourErr == nil && os.SameFile(theirs, ours) {
-			return true
-		}
-	}
-	return false
 }
 
 // serverProcesses finds the processes of PostgreSQL among the users.

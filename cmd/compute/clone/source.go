@@ -136,7 +136,7 @@ func (s Source) confirm(ctx context.Context, client *pageapi.Client) (Source, er
 		fp.NeedsWAL = true
 		s.Fingerprint = &fp
 		return s, err
-	case !errors.Is(err, pageapi.ErrNoFingerprints):
+	default:
 		return s, err
 	}
 	m, err := client.Map(ctx)

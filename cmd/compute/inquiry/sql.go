@@ -58,7 +58,7 @@ func (s Session) Configuration(ctx context.Context, req ConfigurationRequest) (c
 			return c, err
 		}
 	}
-	c.ServerFiles, err = stream.ReadCheckedFiles(ctx, s.Conn, req.Known, hba.CheckLine)
+	c.ServerFiles, err = stream.ReadFiles(ctx, s.Conn, req.Known, hba.CheckLine)
 	if err != nil {
 		return c, err
 	}

@@ -12,12 +12,13 @@ import (
 	"testing"
 	"time"
 
-	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
 	"everpage/cluster/link"
 	"everpage/cluster/placement"
+	"everpage/cluster/placement/placementtest"
+	"everpage/deploy/test/pagetest"
 	"everpage/pageapi"
 	"everpage/pageapi/datadir"
 	"everpage/pageapi/overlay"
@@ -87,11 +88,7 @@ func (n fakeNode) start(t *testing.T) *pageapi.Client {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	must(t, err)
 	n.address = l.Addr().String()
-	service := grpc.NewServer(pageapi.ServerOptions()...)
-	pb.RegisterPageServiceServer(service, pageapi.NewServer(n).WithCluster(n))
-	pb.RegisterAdminServiceServer(service, fakeAdmin{refusesPins: n.refusesPins, storedTo: n.storedTo})
-	go func() { _ = service.Serve(l) }() // until Stop
-	t.Cleanup(service.Stop)
+	pagetest.Serve(t, l, pageapi.NewServer(n).WithCluster(n), fakeAdmin{refusesPins: n.refusesPins, storedTo: n.storedTo})
 	client, err := pageapi.NewClientWith([]string{n.address}, &link.Dialer{Plain: func(string) bool { return true }})
 	must(t, err)
 	t.Cleanup(func() { client.Close() })
@@ -112,7 +109,7 @@ func (n fakeNode) Identity() pageapi.Identity {
 }
 
 func (n fakeNode) Map() *placement.Map {
-	return placement.Single(placement.Node{Name: "n1", Address: n.address}, 1, pg.SegmentBlocks)
+	return placementtest.Single(placement.Node{Name: "n1", Address: n.address}, 1, pg.SegmentBlocks)
 }
 
 func (n fakeNode) Position(_ context.Context, at pageapi.Position, _ time.Duration) (pageapi.Position, error) {

@@ -72,7 +72,7 @@ func (e *LiftedError) Unwrap() error { return e.Cause }
 // Run fences the primary and calls write, which can read t.Fence. Commits wait from then on, so the caller should have
 // checked all that it can. Unless an error is a *LiftedError or wraps ErrRevoked, nothing has happened.
 func (t *TakeOver) Run(ctx context.Context, write func(context.Context) error) error {
-	refused, err := t.call(ctx, pb.AdminServiceClient.TakeOver, "0.7, which cannot fence a primary; upgrade it, or stop the primary and omit --take-over")
+	refused, err := t.call(ctx, pb.AdminServiceClient.TakeOver)
 	if refused {
 		return err
 	}
@@ -88,15 +88,14 @@ func (t *TakeOver) Run(ctx context.Context, write func(context.Context) error) e
 
 // Check changes nothing. It returns the refusal that Run would get once the primary is shut down, and predicts t.Fence.
 func (t *TakeOver) Check(ctx context.Context) error {
-	_, err := t.call(ctx, pb.AdminServiceClient.CheckTakeOver, "0.8, which cannot check a take-over in advance; upgrade it")
+	_, err := t.call(ctx, pb.AdminServiceClient.CheckTakeOver)
 	return err
 }
 
 type method = func(pb.AdminServiceClient, context.Context, *pb.TakeOverRequest, ...grpc.CallOption) (*pb.TakeOverResponse, error)
 
-// call sends the request. unsupported ends the error for a node that lacks the method. refused says that an error has left
-// no fence.
-func (t *TakeOver) call(ctx context.Context, send method, unsupported string) (refused bool, _ error) {
+// call sends the request. refused says that an error has left no fence.
+func (t *TakeOver) call(ctx context.Context, send method) (refused bool, _ error) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	admin, address, err := t.Admin.Admin(ctx)
@@ -109,8 +108,6 @@ func (t *TakeOver) call(ctx context.Context, send method, unsupported string) (r
 	})
 	switch status.Code(err) {
 	case codes.OK:
-	case codes.Unimplemented:
-		return true, fmt.Errorf("node %s runs a release before %s", address, unsupported)
 	case codes.PermissionDenied:
 		return true, fmt.Errorf("%w; specify an admin's certificate with --take-over-cert", pageapi.CallError(address, err))
 	case codes.FailedPrecondition, codes.InvalidArgument:
@@ -120,9 +117,6 @@ func (t *TakeOver) call(ctx context.Context, send method, unsupported string) (r
 	}
 	t.Fence = resp
 	t.Warnings = append(t.Warnings, resp.Warnings...)
-	if resp.Address != t.Address {
-		t.Warnings = append(t.Warnings, fmt.Sprintf("node %s runs a release before 0.8, and has ignored --advertise", address))
-	}
 	return false, nil
 }
 

@@ -40,9 +40,10 @@ func Nodes(ctx context.Context, c *pageapi.Client, home clone.Home) (*doctor.Rep
 		return nil, err
 	}
 	branches, err := service.ListBranches(ctx, &pb.ListBranchesRequest{})
-	if r.Branches = branches.GetBranches(); err != nil && status.Code(err) != codes.Unimplemented {
+	if err != nil {
 		return nil, pageapi.CallError(address, err)
 	}
+	r.Branches = branches.Branches
 	return r, addClients(ctx, r, admin, address, home)
 }
 

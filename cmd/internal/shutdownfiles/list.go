@@ -28,9 +28,6 @@ func (l Listing) Equal(other Listing) bool {
 	return a.Shutdown == b.Shutdown && slices.Equal(a.Slots, b.Slots) && slices.Equal(a.External, b.External) && slices.Equal(l.files, other.files)
 }
 
-// HasFiles reports whether the server had exited cleanly.
-func (l Listing) HasFiles() bool { return l.manifest.Shutdown != 0 }
-
 // List examines a data directory. shutdown is the checkpoint in pg_control if that says "shut down", and otherwise 0.
 func List(dir fs.FS, shutdown pg.LSN) (l Listing, err error) {
 	l.manifest.Slots, err = slotNames(dir)

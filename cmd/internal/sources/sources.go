@@ -4,9 +4,6 @@ package sources
 import (
 	"context"
 
-	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/status"
-
 	"everpage/cluster/fsm"
 	"everpage/pageapi"
 	pb "everpage/pageapi/pagepb/everpage/v1"
@@ -30,9 +27,6 @@ func List(ctx context.Context, c *pageapi.Client) ([]*pb.SourceStatus, error) {
 		return nil, err
 	}
 	resp, err := admin.ListSources(ctx, &pb.ListSourcesRequest{NamesOnly: true})
-	if status.Code(err) == codes.Unimplemented {
-		return []*pb.SourceStatus{{Name: pageapi.DefaultSource}}, nil
-	}
 	return resp.GetSources(), pageapi.CallError(address, err)
 }
 

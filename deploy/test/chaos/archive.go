@@ -62,7 +62,7 @@ func (r *run) checkArchive(ctx context.Context) (records int, err error) {
 		return 0, err
 	}
 	id := archive.ID{SystemID: control.SystemID, SegmentSize: wal.SegmentSize(control.WALSegmentSize)}
-	history, err := archive.ReadHistory(ctx, objects, id, control.Copy.Timeline)
+	history, err := wal.ReadHistory(r.primary.WALDir(), control.Copy.Timeline)
 	if err != nil {
 		return 0, err
 	}

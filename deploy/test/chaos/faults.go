@@ -141,7 +141,7 @@ func (r *run) wipe(ctx context.Context) error {
 		return err
 	}
 	other := r.cluster.Nodes[(v+1)%nodeCount]
-	n.SetArgs("--node", fmt.Sprintf("node%d", v+1), "--join", other.Address(), "--dead-after", "30s", "--spool-keep", fmt.Sprint(128<<20), "--run", fmt.Sprint(8<<20), "--token-file", r.token())
+	n.SetArgs("--node", fmt.Sprintf("node%d", v+1), "--join", other.Address(), "--dead-after", "30s", "--wal-keep-size", fmt.Sprint(128<<20), "--memtable-size", fmt.Sprint(8<<20), "--token-file", r.token())
 	return n.StartAgain(ctx)
 }
 

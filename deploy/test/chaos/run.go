@@ -161,7 +161,7 @@ func (r *run) start(ctx context.Context) (err error) {
 		return err
 	}
 	r.branch = 1
-	args := []string{"--dead-after", "30s", "--spool-keep", fmt.Sprint(128 << 20), "--run", fmt.Sprint(8 << 20)}
+	args := []string{"--dead-after", "30s", "--wal-keep-size", fmt.Sprint(128 << 20), "--memtable-size", fmt.Sprint(8 << 20)}
 	if r.archives() {
 		args = append(args, "--store", "file://"+r.objects())
 	}

@@ -31,7 +31,7 @@ func newBackedUp(t *testing.T, args ...string) *backedUp {
 		t.Fatal(err)
 	}
 	b.url = b.s3.URL("history", "cluster")
-	b.args = append([]string{"--store", b.url, "--archive-every", "300ms", "--backup-every", "2s", "--run", "2000000", "--gc-grace", "1s"}, args...)
+	b.args = append([]string{"--store", b.url, "--archive-every", "300ms", "--backup-every", "2s", "--memtable-size", "2000000", "--gc-grace", "1s"}, args...)
 	b.node = nodetest.New(t, nodetest.Config{Binary: everpage, Data: filepath.Join(t.TempDir(), "node"), Env: b.s3.Env(), Args: append([]string{"--segment-blocks", "64"}, b.args...)})
 	return b
 }

@@ -88,7 +88,7 @@ func (d *sqlEndpoint) stop(signal syscall.Signal) {
 // branch runs a subcommand that prints a connection string.
 func (d *sqlEndpoint) branch(n *nodetest.Node, args ...string) string {
 	d.t.Helper()
-	return strings.TrimSpace(n.Must(d.t, append([]string{"branch", "--door", d.address()}, args...)...)) // the name that release 0.3 knows, too
+	return strings.TrimSpace(n.Must(d.t, append([]string{"branch", "--endpoint", d.address()}, args...)...))
 }
 
 // through is a connection string with this endpoint in it.

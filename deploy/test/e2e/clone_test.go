@@ -382,7 +382,7 @@ func TestAskThePast(t *testing.T) {
 		t.Fatal(err)
 	}
 	caughtUp(t, n, s)
-	eventually(t, "serve --sql listens", func() (bool, string) { return link.Reachable(ctx, address), address })
+	eventually(t, "serve --sql listens", func() (bool, string) { return new(link.Dialer).Reachable(ctx, address), address })
 	want(t, uri("changed", "shop@before_accident?sslmode=require"), "select count(*) from orders", "1000")
 	if out, err := s.Psql(ctx, uri("changed", "shop@before_accident?sslmode=verify-ca&sslrootcert="+authority), "select count(*) from orders", nil); err != nil || out != "1000\n" {
 		t.Errorf("psql checks the node's certificate: %q, error: %v", out, err)

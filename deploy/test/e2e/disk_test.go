@@ -87,7 +87,7 @@ func TestFullDiskOfTheSpool_Slow(t *testing.T) {
 	s := newPrimary(t)
 	s.MustSQL(t, "postgres", "create table t as select i, md5(i::text) v from generate_series(1, 1000) i")
 	rel := s.MustSQL(t, "postgres", "select pg_relation_filepath('t')")[0][0]
-	n := nodetest.New(t, nodetest.Config{Binary: everpage, Data: data, Args: []string{"--segment-blocks", "16", "--spool-keep", "1"}})
+	n := nodetest.New(t, nodetest.Config{Binary: everpage, Data: data, Args: []string{"--segment-blocks", "16", "--wal-keep-size", "1"}})
 	attach(t, n, s)
 	first := waitState(t, n, "streaming", "").Consistent
 	at := caughtUp(t, n, s)
@@ -130,7 +130,7 @@ func TestFullDiskOfTheStore_Slow(t *testing.T) {
 	s := newPrimary(t)
 	s.MustSQL(t, "postgres", "create table t as select i, md5(i::text) v from generate_series(1, 2000) i")
 	rel := s.MustSQL(t, "postgres", "select pg_relation_filepath('t')")[0][0]
-	n := nodetest.New(t, nodetest.Config{Binary: everpage, Data: data, Args: []string{"--segment-blocks", "16", "--run", "300000"}})
+	n := nodetest.New(t, nodetest.Config{Binary: everpage, Data: data, Args: []string{"--segment-blocks", "16", "--memtable-size", "300000"}})
 	attach(t, n, s)
 	first := waitState(t, n, "streaming", "").Consistent
 	at := caughtUp(t, n, s)
@@ -228,7 +228,7 @@ func TestFlippedBitsInTheStore(t *testing.T) {
 	t.Parallel()
 	random := randtest.New(t)
 	s := newPrimary(t, map[string]string{"autovacuum": "off"})
-	n := newNode(t, "--run", "500000")
+	n := newNode(t, "--memtable-size", "500000")
 	attach(t, n, s)
 	s.MustSQL(t, "postgres", "create table t as select i, md5(i::text) v from generate_series(1, 5000) i", "update t set v = md5(v) where i % 3 = 0")
 	path := s.MustSQL(t, "postgres", "select pg_relation_filepath('t')")[0][0]

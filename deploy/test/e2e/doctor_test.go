@@ -73,7 +73,7 @@ func diagnosed(t *testing.T, n *nodetest.Node, check, text string) (found fault)
 // TestDoctor_Slow breaks a deployment in one way after the other. Each fault is found, and gone once its cure was taken.
 func TestDoctor_Slow(t *testing.T) {
 	t.Parallel()
-	s, b := newPrimary(t), newBackedUp(t, "--spool-keep", "1")
+	s, b := newPrimary(t), newBackedUp(t, "--wal-keep-size", "1")
 	if f := diagnosed(t, b.node, "primary", "no primary is attached"); !strings.Contains(f.Cure, "everpage attach") {
 		t.Errorf("%+v", f)
 	}
@@ -153,7 +153,7 @@ func TestDoctor_Slow(t *testing.T) {
 // TestDoctorFindsMissingWAL_Slow: a segment of the archive is deleted that the node does not have any more.
 func TestDoctorFindsMissingWAL_Slow(t *testing.T) {
 	t.Parallel()
-	s, b := newPrimary(t), newBackedUp(t, "--spool-keep", "1", "--backup-every", "1h")
+	s, b := newPrimary(t), newBackedUp(t, "--wal-keep-size", "1", "--backup-every", "1h")
 	attach(t, b.node, s)
 	s.MustSQL(t, "postgres", "create table t (i int)")
 	caughtUp(t, b.node, s)

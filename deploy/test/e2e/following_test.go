@@ -305,7 +305,7 @@ func TestDetach(t *testing.T) {
 func TestFollowsSmallWALSegments_Slow(t *testing.T) {
 	t.Parallel()
 	s := pgtest.New(t, pgtest.Config{Settings: primarySettings(map[string]string{"min_wal_size": "5MB"}), InitdbArgs: []string{"--wal-segsize=1"}})
-	n := newNode(t, "--spool-keep", strconv.Itoa(4<<20))
+	n := newNode(t, "--wal-keep-size", strconv.Itoa(4<<20))
 	attach(t, n, s)
 	s.MustSQL(t, "postgres", "create table t (i int, v text)")
 	for i := range 4 {

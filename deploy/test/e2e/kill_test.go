@@ -14,7 +14,7 @@ func TestKills_Slow(t *testing.T) {
 	random := randtest.New(t)
 	r, err := killtest.Run(t.Context(), killtest.Options{
 		Binary: everpage, Dir: filepath.Join(t.TempDir(), "kills"), Seed: random.Uint64(), NodeKills: 9, PrimaryKills: 3, BothKills: 1, Logf: t.Logf,
-		Args: []string{"--segment-blocks", "16", "--run", "1000000", "--spool-keep", "8000000"},
+		Args: []string{"--segment-blocks", "16", "--memtable-size", "1000000", "--wal-keep-size", "8000000"},
 	})
 	if err != nil {
 		t.Fatal(err)

@@ -144,8 +144,8 @@ func (r longRound) verifyCorpus(o verify.Options) *verify.Report {
 // the node also uploads, merges and trims continuously.
 func TestLongRunKills(t *testing.T) {
 	longRun(t, 2, func(r longRound) {
-		args := []string{"--segment-blocks", r.pick("16", "16", "131072"), "--run", r.pick("300000", "1000000", "5000000", "25000000"),
-			"--spool-keep", r.pick("1", "20000000", "1000000000")}
+		args := []string{"--segment-blocks", r.pick("16", "16", "131072"), "--memtable-size", r.pick("300000", "1000000", "5000000", "25000000"),
+			"--wal-keep-size", r.pick("1", "20000000", "1000000000")}
 		if r.turn%2 == 1 {
 			args = append(args, "--store", "file://"+filepath.Join(r.dir, "objects"), "--shards", "8", "--archive-every", "300ms",
 				"--backup-every", "1s", "--gc-grace", "1s", "--local-history", "2s")

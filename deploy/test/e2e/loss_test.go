@@ -15,7 +15,7 @@ func TestNodesAreLost_Slow(t *testing.T) {
 	random := randtest.New(t)
 	r, err := losstest.Run(t.Context(), losstest.Options{
 		Binary: everpage, Dir: filepath.Join(t.TempDir(), "loss"), Seed: random.Uint64(), Scale: 1, Load: 3 * time.Second, LSNs: 3, Stock: 1, Logf: t.Logf,
-		Args: []string{"--run", "2000000"},
+		Args: []string{"--memtable-size", "2000000"},
 	})
 	if err != nil {
 		t.Fatal(err)

@@ -6,12 +6,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
 	"os/exec"
-	"path/filepath"
 	"strings"
 	"testing"
 	"time"
+
+	"golang.org/x/sync/errgroup"
 
 	"everpage/deploy/test/nodetest"
 	"everpage/pageapi"
@@ -21,52 +21,21 @@ import (
 // longestWait bounds what users notice of an upgrade: how long one commit that a node must confirm, or one page read, may take while a node restarts.
 const longestWait = 30 * time.Second
 
-// TestRollingUpgrade replaces three nodes of an earlier release in turn, under load. Synchronous commits and reads
-// continue, and pages do not change. A downgrade of one node then works, or is refused with a reason. The cluster of 0.2
-// also gets a second source.
+// TestRollingUpgrade replaces the three nodes of release 0.8 in turn.
 func TestRollingUpgrade(t *testing.T) {
-	t.Run("before 0.2", func(t *testing.T) { testRollingUpgrade(t, releaseBefore(t, betweenReleases), mayRefuseDowngrade) })
-	t.Run("0.2", func(t *testing.T) { testRollingUpgrade(t, releaseBefore(t, "0.2"), addsSource) })
-	t.Run("0.3", func(t *testing.T) { testRollingUpgrade(t, releaseBefore(t, "0.3"), allowsDowngrade) })
-	t.Run("0.3 sources", func(t *testing.T) { testRollingSources(t, releaseBefore(t, "0.3")) })
-	t.Run("0.4", func(t *testing.T) { testRollingUpgrade(t, releaseBefore(t, "0.4"), allowsDowngrade) })
-	t.Run("0.4 sources", func(t *testing.T) { testRollingSources(t, releaseBefore(t, "0.4")) })
-	t.Run("0.5", func(t *testing.T) { testRollingUpgrade(t, releaseBefore(t, "0.5"), allowsDowngrade) })
-	t.Run("0.5 sources", func(t *testing.T) { testRollingSources(t, releaseBefore(t, "0.5")) })
-	t.Run("0.5 mounted primary", func(t *testing.T) { testReleasedPrimary(t, releaseBefore(t, "0.5"), 3) })
-	t.Run("0.5 small replica", func(t *testing.T) { testReleasedReplica(t, releaseBefore(t, "0.5"), 3) })
-	t.Run("0.6", func(t *testing.T) { testRollingUpgrade(t, releaseBefore(t, "0.6"), allowsDowngrade) })
-	t.Run("0.6 sources", func(t *testing.T) { testRollingSources(t, releaseBefore(t, "0.6")) })
-	t.Run("0.6 mounted primary", func(t *testing.T) { testReleasedPrimary(t, releaseBefore(t, "0.6"), 3) })
-	t.Run("0.6 small replica", func(t *testing.T) { testReleasedEviction(t, releaseBefore(t, "0.6"), 3) })
-	t.Run("0.6 second copy", func(t *testing.T) { testReleasedCopy(t, releaseBefore(t, "0.6"), 3) })
-	t.Run("0.7", func(t *testing.T) { testRollingUpgrade(t, releaseBefore(t, "0.7"), allowsDowngrade) })
-	t.Run("0.7 sources", func(t *testing.T) { testRollingSources(t, releaseBefore(t, "0.7")) })
-	t.Run("0.7 mounted primary", func(t *testing.T) { testReleasedPrimary(t, releaseBefore(t, "0.7"), 3) })
-	t.Run("0.7 small replica", func(t *testing.T) { testReleasedReplica(t, releaseBefore(t, "0.7"), 3) })
-	t.Run("0.7 second copy", func(t *testing.T) { testReleasedCopy(t, releaseBefore(t, "0.7"), 3) })
-	t.Run("0.7 small primary", func(t *testing.T) { testReleasedSmallPrimary(t, releaseBefore(t, "0.7"), 3) })
-	t.Run("0.7 pending take-over", func(t *testing.T) { testReleasedTakeOver(t, releaseBefore(t, "0.7"), 3) })
-	t.Run("0.8", func(t *testing.T) { testRollingUpgrade(t, releaseBefore(t, "0.8"), allowsDowngrade) })
-	t.Run("0.8 sources", func(t *testing.T) { testRollingSources(t, releaseBefore(t, "0.8")) })
-	t.Run("0.8 mounted primary", func(t *testing.T) { testReleasedPrimary(t, releaseBefore(t, "0.8"), 3) })
-	t.Run("0.8 small replica", func(t *testing.T) { testReleasedReplica(t, releaseBefore(t, "0.8"), 3) })
-	t.Run("0.8 second copy", func(t *testing.T) { testReleasedCopy(t, releaseBefore(t, "0.8"), 3) })
-	t.Run("0.8 small primary", func(t *testing.T) { testReleasedSmallPrimary(t, releaseBefore(t, "0.8"), 3) })
-	t.Run("0.8 pending take-over", func(t *testing.T) { testReleasedTakeOver(t, releaseBefore(t, "0.8"), 3) })
+	release := releaseBefore(t, "0.8")
+	t.Run("load", func(t *testing.T) { testRollingUpgrade(t, release) })
+	t.Run("sources", func(t *testing.T) { testRollingSources(t, release) })
+	t.Run("mounted primary", func(t *testing.T) { testReleasedPrimary(t, release, 3) })
+	t.Run("small replica", func(t *testing.T) { testReleasedReplica(t, release, 3) })
+	t.Run("second copy", func(t *testing.T) { testReleasedCopy(t, release, 3) })
+	t.Run("small primary", func(t *testing.T) { testReleasedSmallPrimary(t, release, 3) })
+	t.Run("pending take-over", func(t *testing.T) { testReleasedTakeOver(t, release, 3) })
 }
 
-// upgradeEnd is what follows the upgrade of the last node.
-type upgradeEnd int
-
-const (
-	mayRefuseDowngrade upgradeEnd = iota
-	allowsDowngrade
-	addsSource // after a downgrade and another upgrade
-)
-
-func testRollingUpgrade(t *testing.T, before string, end upgradeEnd) {
-	secondSource := end == addsSource
+// testRollingUpgrade checks that synchronous commits and reads continue, that pages do not change, and that a node can
+// be downgraded afterwards.
+func testRollingUpgrade(t *testing.T, before string) {
 	s := newPrimary(t, map[string]string{"synchronous_commit": "local", "synchronous_standby_names": "ANY 1 (node1, node2, node3)"})
 	if _, err := s.Pgbench(t.Context(), "-i", "-q", "-s", "1"); err != nil {
 		t.Fatal(err)
@@ -95,11 +64,6 @@ func testRollingUpgrade(t *testing.T, before string, end upgradeEnd) {
 		t.Fatal(err)
 	}
 
-	var later *laterSource
-	if secondSource {
-		later = newLaterSource(t, c, s, before)
-	}
-
 	load := startLoad(t, s)
 	commits := repeat(t, "commits", func(ctx context.Context, i int) error {
 		_, err := s.SQL(ctx, "postgres", fmt.Sprintf("set synchronous_commit = on; insert into log values (%d)", i))
@@ -117,9 +81,6 @@ func testRollingUpgrade(t *testing.T, before string, end upgradeEnd) {
 	})
 
 	for i, n := range c.Nodes {
-		if secondSource {
-			later.checkRefused()
-		}
 		if err := n.Stop(); err != nil {
 			t.Fatalf("node%d of the release before does not stop in order: %v", i+1, err)
 		}
@@ -142,29 +103,12 @@ func testRollingUpgrade(t *testing.T, before string, end upgradeEnd) {
 		t.Fatal(err)
 	}
 	last.SetBinary(before)
-	if err := last.StartAgain(t.Context()); err == nil {
-		settle()
-		t.Log("a node goes back to the release before")
-		if secondSource {
-			later.checkRefused()
-		}
-	} else if strings.Contains(err.Error(), "newer release") && end == mayRefuseDowngrade { // a refused source must leave the way back open
-		t.Logf("a node does not go back, and says so: %v", err)
-	} else {
-		t.Errorf("a node that goes back to the release before fails: %v", err)
-	}
+	noError(t, last.StartAgain(t.Context()))
+	settle()
 	last.Kill9()
 	last.SetBinary(everpage)
 	if err := last.StartAgain(t.Context()); err != nil {
 		t.Fatal(err)
-	}
-	if secondSource {
-		settle()
-		later.add()
-		settle()
-		if got, _, err := last.Digest(t.Context(), at); err != nil || got != want {
-			t.Errorf("beside a second source: other pages at %s than before (%v)", at, err)
-		}
 	}
 	commits.stop(t)
 	reads.stop(t)
@@ -173,36 +117,43 @@ func testRollingUpgrade(t *testing.T, before string, end upgradeEnd) {
 	compareStopped(t, c.Nodes[0], s)
 }
 
-// TestRollingUpgradeEnds: a day after an upgrade the page store takes the new format. Pages of both formats are the primary's, also after a recovery from the object store.
-func TestRollingUpgradeEnds(t *testing.T) {
-	self, err := os.Executable()
-	if err != nil {
-		t.Fatal(err)
-	}
-	s, data, objects := newPrimary(t, nil), filepath.Join(t.TempDir(), "node"), "file://"+t.TempDir()
-	s.MustSQL(t, "postgres", "create table t as select i, repeat('x', 80) from generate_series(1, 20000) i")
-	n := nodetest.New(t, nodetest.Config{Binary: releaseBefore(t, betweenReleases), Data: data, Args: []string{"--store", objects, "--segment-blocks", "16"}})
-	attach(t, n, s)
-	n.Must(t, "backup", "now")
-	for _, c := range []struct{ hour, format string }{{"1h", "everpage store 3"}, {"20ms", "everpage store 4"}} {
-		n.Kill9()
-		n = nodetest.New(t, nodetest.Config{Binary: everpage, Data: data, Command: []string{self}, Env: []string{hourEnv + "=" + c.hour}, Args: []string{"--store", objects}})
-		eventually(t, c.format, func() (bool, string) {
-			b, _ := os.ReadFile(filepath.Join(data, "store", "FORMAT"))
-			return strings.HasPrefix(string(b), c.format), string(b)
-		})
-		s.MustSQL(t, "postgres", "checkpoint", "update t set i = -i where random() < 0.01")
-		caughtUp(t, n, s)
-		n.Must(t, "backup", "now")
-	}
-	n.Kill9()
-	n = nodetest.New(t, nodetest.Config{Binary: everpage, Data: filepath.Join(t.TempDir(), "node"), Args: []string{"--store", objects, "--recover"}})
-	caughtUp(t, n, s)
-	compareStopped(t, n, s)
-}
+// TestUpgradeFromBefore08 has a node refuse running peers of an earlier release, and upgrades them after all have stopped.
+func TestUpgradeFromBefore08(t *testing.T) {
+	for _, version := range []string{"0.2", "0.7"} {
+		t.Run(version, func(t *testing.T) {
+			old, s := releaseBefore(t, version), newPrimary(t)
+			c, err := nodetest.StartCluster(t.Context(), 3, nodetest.Config{Binary: old, Data: t.TempDir(), Args: []string{"--shards", "8"}}, nil)
+			noError(t, err)
+			t.Cleanup(func() { _ = c.Close() })
+			attach(t, c.Nodes[0], s)
+			noError(t, c.Settled(withPatience(t), 3*8))
 
-// betweenReleases is a commit between 0.1 and 0.2 that still writes the page store format of 0.1.
-const betweenReleases = "6a5914b79f0d"
+			first := c.Nodes[0]
+			noError(t, first.Stop())
+			first.SetBinary(everpage)
+			if err := first.StartAgain(t.Context()); err == nil || !strings.Contains(err.Error(), "stop all nodes") {
+				t.Fatalf("beside nodes of %s: %v", version, err)
+			}
+			first.SetBinary(old)
+			noError(t, first.StartAgain(t.Context()))
+			s.MustSQL(t, "postgres", "create table t as select generate_series(1, 10000)")
+			caughtUp(t, first, s)
+
+			var starts errgroup.Group
+			for _, n := range c.Nodes {
+				noError(t, n.Stop())
+				n.SetBinary(everpage)
+			}
+			for _, n := range c.Nodes {
+				starts.Go(func() error { return n.StartAgain(t.Context()) })
+			}
+			noError(t, starts.Wait())
+			noError(t, c.Settled(withPatience(t), 3*8))
+			first.Must(t, "keep", "add", "upgraded")
+			compareStopped(t, first, s)
+		})
+	}
+}
 
 // releaseBefore returns the path of the binary of an earlier version or commit.
 func releaseBefore(t *testing.T, version string) string {

@@ -97,7 +97,10 @@ func TestDataOfEarlierReleases(t *testing.T) {
 			t.Parallel()
 			old := releaseBefore(t, c.version)
 			objects, untouched := t.TempDir(), filepath.Join(t.TempDir(), "objects")
-			args := []string{"--archive-every", "300ms", "--backup-every", "1h", "--run", "2000000"}
+			args := []string{"--archive-every", "300ms", "--backup-every", "1h"}
+			if c.version != "0.1" { // it has another name for the flag
+				args = append(args, "--memtable-size", "2000000")
+			}
 			if c.encrypted {
 				keys := filepath.Join(t.TempDir(), "keys")
 				if out, err := exec.CommandContext(t.Context(), old, "store", "new-key", keys).CombinedOutput(); err != nil {

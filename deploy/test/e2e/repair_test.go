@@ -64,7 +64,7 @@ func TestRepairFromAnotherNode_Slow(t *testing.T) {
 	t.Parallel()
 	random := randtest.New(t)
 	s := newPrimary(t, map[string]string{"autovacuum": "off"})
-	nodes := newCluster(t, 3, "--run", "500000", "--dead-after", "60s")
+	nodes := newCluster(t, 3, "--memtable-size", "500000", "--dead-after", "60s")
 	attach(t, nodes[0], s)
 	settled(t, nodes[0], map[string]int{"node1": 8, "node2": 8, "node3": 8})
 	fillTables(t, s, 4000)
@@ -106,7 +106,7 @@ func TestRepairFromAnotherNode_Slow(t *testing.T) {
 func TestRepairFromTheStore_Slow(t *testing.T) {
 	t.Parallel()
 	random := randtest.New(t)
-	s, b := newPrimary(t, map[string]string{"autovacuum": "off"}), newBackedUp(t, "--run", "500000")
+	s, b := newPrimary(t, map[string]string{"autovacuum": "off"}), newBackedUp(t, "--memtable-size", "500000")
 	fillTables(t, s, 4000)
 	attach(t, b.node, s)
 	first := caughtUp(t, b.node, s)

@@ -50,7 +50,7 @@ func TestRetention_Slow(t *testing.T) {
 	s := newPrimary(t)
 	pgbench(t, s, "-i", "-s", "2")
 	rel := s.MustSQL(t, "postgres", "select pg_relation_filepath('pgbench_branches')")[0][0]
-	n := newNode(t, "--run", "2000000")
+	n := newNode(t, "--memtable-size", "2000000")
 	attach(t, n, s)
 	first := caughtUp(t, n, s)
 	for _, bad := range []string{"7", "0d", "10 dayz"} {

@@ -182,7 +182,7 @@ func (d damagedSource) clones(t *testing.T) {
 	check(d.home.create(t, "copied", "--copy").URI, "invalid page in block")
 
 	endpoint := newEndpointIn(t, d.node, d.home, everpage)
-	r := d.node.Run(t.Context(), "branch", "--door", endpoint.address(), "create", "b")
+	r := d.node.Run(t.Context(), "branch", "--endpoint", endpoint.address(), "create", "b")
 	if r.Code != 0 || !strings.Contains(r.Stderr, "warning: some pages are damaged") {
 		t.Fatalf("branch create: %+v", r)
 	}

@@ -59,7 +59,7 @@ func TestStoreFaults(t *testing.T) {
 		t.Fatal(err)
 	}
 	proxy := s3test.NewProxy(t, s3)
-	args := []string{"--archive-every", "200ms", "--backup-every", "1s", "--run", "1000000", "--gc-grace", "1s", "--spool-keep", "1"}
+	args := []string{"--archive-every", "200ms", "--backup-every", "1s", "--memtable-size", "1000000", "--gc-grace", "1s", "--wal-keep-size", "1"}
 	n := nodetest.New(t, nodetest.Config{Binary: everpage, Data: filepath.Join(t.TempDir(), "node"), Env: s3.Env(),
 		Args: append([]string{"--segment-blocks", "64", "--shards", "8", "--store", proxy.URL("history", "cluster")}, args...)})
 	s := newPrimary(t)
@@ -172,7 +172,7 @@ func TestPausedNodes(t *testing.T) {
 	if err := s3.Bucket("history"); err != nil {
 		t.Fatal(err)
 	}
-	args := []string{"--store", s3.URL("history", "cluster"), "--archive-every", "200ms", "--backup-every", "1s", "--run", "1000000", "--gc-grace", "1s", "--dead-after", "60s"}
+	args := []string{"--store", s3.URL("history", "cluster"), "--archive-every", "200ms", "--backup-every", "1s", "--memtable-size", "1000000", "--gc-grace", "1s", "--dead-after", "60s"}
 	c, err := nodetest.StartCluster(t.Context(), 3, nodetest.Config{Binary: everpage, Data: t.TempDir(), Env: s3.Env(), Args: append([]string{"--segment-blocks", "64"}, args...)},
 		func(i int, c *nodetest.Config) {
 			if i == 0 {

@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"everpage/deploy/test/internal/ledger"
-	"everpage/deploy/test/nodetest"
 )
 
 var takeOvers = flag.Int("take-overs", 20, "how many times TestTakeOversUnderLoad moves the primary")
@@ -67,24 +66,4 @@ func TestTakeOversUnderLoad(t *testing.T) {
 		s.primary, s.spare = next, s.primary.Port()
 	}
 	compareStopped(t, s.node, s.primary)
-}
-
-// A node of 0.6 cannot be fenced, whichever node is asked.
-func TestTakeOverBesideAnEarlierRelease(t *testing.T) {
-	config := nodetest.Config{Binary: releaseBefore(t, "0.6"), Data: t.TempDir(), Args: []string{"--shards", "8", "--segment-blocks", "16"}}
-	old := nodetest.New(t, config).WithBinary(everpage)
-	s := newSuccession(t, "ANY 1 (node1, node2)", joinNode(t, "node2", old), old)
-	for _, n := range []*nodetest.Node{old, s.node} {
-		refused(t, n, 1, []string{"release before 0.7"}, s.takeOver("next", "--mount")...)
-		commitSynchronously(t, s.primary)
-	}
-
-	noError(t, old.Stop())
-	old.SetBinary(everpage)
-	noError(t, old.StartAgain(t.Context()))
-	eventually(t, "the upgraded cluster allows a take-over", func() (bool, string) {
-		r := s.node.Run(t.Context(), s.takeOver("next", "--mount")...)
-		return r.Code == 0, r.Stderr
-	})
-	commitSynchronously(t, s.start("next", s.spare))
 }

@@ -48,7 +48,7 @@ func TestRecordsOfALaterRelease_Slow(t *testing.T) {
 				return nodetest.New(t, nodetest.Config{Binary: old, Env: c.env, Data: data, Args: append(append([]string{}, args...), more...)})
 			}
 			s := pgtest.New(t, pgtest.Config{Settings: primarySettings(map[string]string{"min_wal_size": "5MB"}), InitdbArgs: []string{"--wal-segsize=1"}})
-			n := node("--shards", "4", "--spool-keep", "1")
+			n := node("--shards", "4", "--wal-keep-size", "1")
 			s.MustSQL(t, "postgres", "create table t (i int primary key, v text); create table cut (i int)")
 			attach(t, n, s)
 			whole := caughtUp(t, n, s)

@@ -22,7 +22,7 @@ var direct = map[string][]string{
 	"http":   {"Client", "DefaultClient", "DefaultTransport", "Get", "Head", "ListenAndServe", "ListenAndServeTLS", "Post"},
 	"pgconn": {"Connect", "ConnectConfig", "ConnectWithOptions"},
 
-	"link":    {"DialLocal", "ListenLocal", "Reachable", "RunsAs"},
+	"link":    {"DialLocal", "RunsAs"},
 	"pageapi": {"NewClient"},
 	"store":   {"Open"},
 	"stream":  {"Connect", "ConnectOne", "ReadActivity", "StandbyBackupEnd", "SynchronousNames"},

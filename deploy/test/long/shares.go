@@ -194,7 +194,7 @@ var shares = []share{
 	},
 	{
 		name: "upgrades", suite: "rolling", minutes: 13,
-		tests: []string{"TestRollingUpgrade", "TestRollingUpgradeEnds"},
+		tests: []string{"TestRollingUpgrade", "TestUpgradeFromBefore08"},
 	},
 	{
 		name: "primary-upgrades", suite: "rolling", minutes: 2,
@@ -252,7 +252,7 @@ var shares = []share{
 	},
 	{
 		name: "take-overs", suite: "mounts", minutes: 3,
-		tests: []string{"TestTakeOversUnderLoad", "TestTakeOverBesideAnEarlierRelease"},
+		tests: []string{"TestTakeOversUnderLoad"},
 		slice: []string{"-take-overs=8"},
 	},
 	{

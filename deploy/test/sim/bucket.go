@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"everpage/backup/store"
+	"everpage/deploy/test/storetest"
 )
 
 // storeLatency lets other events fall between the requests of an upload or a collection.
@@ -19,61 +20,63 @@ const storeLatency = 10 * time.Millisecond
 const layerDelay = 2 * time.Minute
 
 var (
-	errUnavailable = &store.Error{Op: "request", Kind: store.ErrUnavailable, Err: store.ErrInjected}
-	errDenied      = &store.Error{Op: "request", Kind: store.ErrAuth, Err: store.ErrInjected}
+	errUnavailable = &store.Error{Op: "request", Kind: store.ErrUnavailable, Err: storetest.ErrInjected}
+	errDenied      = &store.Error{Op: "request", Kind: store.ErrAuth, Err: storetest.ErrInjected}
 )
 
 // storeMode decides the fate of one request.
-type storeMode func(operation string) store.Fault
+type storeMode func(operation string) storetest.Fault
 
 var storeModes = map[string]storeMode{
-	"down":  func(string) store.Fault { return store.Fault{Err: errUnavailable} },
-	"hangs": func(string) store.Fault { return store.Fault{Delay: time.Minute, Err: errUnavailable} },
-	"slow":  func(string) store.Fault { return store.Fault{Delay: randomDuration(5 * time.Second)} },
-	"flaky": func(string) store.Fault {
-		outcomes := []store.Fault{{Err: errUnavailable}, {After: errUnavailable}, {Truncate: true}, {}, {}, {}, {}, {}}
+	"down":  func(string) storetest.Fault { return storetest.Fault{Err: errUnavailable} },
+	"hangs": func(string) storetest.Fault { return storetest.Fault{Delay: time.Minute, Err: errUnavailable} },
+	"slow":  func(string) storetest.Fault { return storetest.Fault{Delay: randomDuration(5 * time.Second)} },
+	"flaky": func(string) storetest.Fault {
+		outcomes := []storetest.Fault{{Err: errUnavailable}, {After: errUnavailable}, {Truncate: true}, {}, {}, {}, {}, {}}
 		return outcomes[chance.IntN(len(outcomes))]
 	},
-	"loses-replies": onWrites(store.Fault{After: errUnavailable}),
-	"read-only":     onWrites(store.Fault{Err: errDenied}),
+	"loses-replies": onWrites(storetest.Fault{After: errUnavailable}),
+	"read-only":     onWrites(storetest.Fault{Err: errDenied}),
 }
 
-func onWrites(fault store.Fault) storeMode {
-	return func(operation string) store.Fault {
+func onWrites(fault storetest.Fault) storeMode {
+	return func(operation string) storetest.Fault {
 		if operation == "put" || operation == "delete" {
 			return fault
 		}
-		return store.Fault{}
+		return storetest.Fault{}
 	}
 }
 
 // bucket is the object store, with the faults that each node sees.
 type bucket struct {
-	objects    *store.Memory
-	snapshot   *store.Memory // nil until one is taken
-	capacity   atomic.Int64  // see limited
-	slowLayers atomic.Bool   // see layerDelay
-	moves      int           // changes its URL
+	objects    *storetest.Memory
+	snapshot   *storetest.Memory // nil until one is taken
+	capacity   atomic.Int64      // see limited
+	slowLayers atomic.Bool       // see layerDelay
+	moves      int               // changes its URL
 
 	mu       sync.Mutex
 	modes    map[string]storeMode         // by node
 	observer func(operation, name string) // nil unless an event waits for a request
 }
 
-func newBucket() *bucket { return &bucket{objects: store.NewMemory(), modes: map[string]storeMode{}} }
+func newBucket() *bucket {
+	return &bucket{objects: storetest.NewMemory(), modes: map[string]storeMode{}}
+}
 
 // connect returns the store as a process of a node sees it. No request begins once killed reports true.
 func (b *bucket) connect(node string, killed func() bool) store.Store {
-	return &store.Faulty{Store: limited{b.objects, &b.capacity}, Decide: func(operation, name string) store.Fault {
+	return &storetest.Faulty{Store: limited{b.objects, &b.capacity}, Decide: func(operation, name string) storetest.Fault {
 		if killed() {
-			return store.Fault{Delay: storeLatency, Err: errUnavailable}
+			return storetest.Fault{Delay: storeLatency, Err: errUnavailable}
 		}
 		b.mu.Lock()
 		defer b.mu.Unlock()
 		if b.observer != nil {
 			b.observer(operation, name)
 		}
-		var fault store.Fault
+		var fault storetest.Fault
 		if mode := b.modes[node]; mode != nil {
 			fault = mode(operation)
 		}
@@ -92,7 +95,7 @@ func (b *bucket) observe(observer func(operation, name string)) {
 }
 
 // copyObjects makes one store a copy of another, in a moment in which no node runs.
-func copyObjects(ctx context.Context, to, from *store.Memory) error {
+func copyObjects(ctx context.Context, to, from *storetest.Memory) error {
 	synctest.Wait()
 	err := to.List(ctx, "", func(object store.Info) error { return to.Delete(ctx, object.Name) })
 	if err != nil {
@@ -147,7 +150,7 @@ func (w *world) slowLayers(*arguments) { w.requireBucket().slowLayers.Store(true
 
 func (w *world) snapshotStore(*arguments) {
 	b := w.requireBucket()
-	b.snapshot = store.NewMemory()
+	b.snapshot = storetest.NewMemory()
 	w.must(copyObjects(w.ctx, b.snapshot, b.objects))
 }
 

@@ -4,7 +4,7 @@ import (
 	"os"
 	"time"
 
-	"everpage/backup/store"
+	"everpage/deploy/test/storetest"
 	"everpage/pageapi"
 )
 
@@ -30,7 +30,7 @@ func (w *world) storeDebts() map[*source][]debt {
 	return debts
 }
 
-func (w *world) snapshotOf(objects *store.Memory) *bucket {
+func (w *world) snapshotOf(objects *storetest.Memory) *bucket {
 	copied := newBucket()
 	w.must(copyObjects(w.ctx, copied.objects, objects))
 	return copied

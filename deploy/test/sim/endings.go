@@ -124,6 +124,6 @@ func (w *world) forceNewCluster(a *arguments) error {
 	defer m.start()
 	cfg := w.settings
 	cfg.Node, cfg.Data, cfg.Logger = m.name, m.data, w.log.With("at", m.name)
-	_, err := node.MakeAlone(cfg)
+	_, err := node.MakeAlone(cfg, nil)
 	return err
 }

@@ -8,11 +8,12 @@ import (
 	"syscall"
 
 	"everpage/backup/store"
+	"everpage/deploy/test/storetest"
 )
 
 // limited is a store that refuses a write for which it has no space.
 type limited struct {
-	*store.Memory
+	*storetest.Memory
 	capacity *atomic.Int64 // in bytes; 0 means no limit
 }
 
@@ -23,7 +24,7 @@ func (l limited) Put(ctx context.Context, name string, body store.Body) error {
 	return l.Memory.Put(ctx, name, body)
 }
 
-func storedBytes(objects *store.Memory) (sum int64) {
+func storedBytes(objects *storetest.Memory) (sum int64) {
 	_ = objects.List(context.Background(), "", func(object store.Info) error { // cannot fail
 		sum += object.Size
 		return nil

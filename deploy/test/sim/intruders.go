@@ -13,6 +13,7 @@ import (
 	"everpage/backup"
 	"everpage/backup/store"
 	"everpage/cmd/node"
+	"everpage/deploy/test/storetest"
 )
 
 // intruderLimit is how long an intruder may run before it gives up.
@@ -24,11 +25,11 @@ func (m *machine) intrude(whileUp func()) error {
 	cfg := m.configure(m.w.settings)
 	cfg.Logger = m.w.log.With("at", "intruder")
 	cfg.OpenStore = func(context.Context, string) (store.Store, error) {
-		return &store.Faulty{Store: m.w.bucket.objects, Decide: func(operation, name string) store.Fault {
+		return &storetest.Faulty{Store: m.w.bucket.objects, Decide: func(operation, name string) storetest.Fault {
 			if (operation == "put" || operation == "delete") && !strings.HasPrefix(name, "probe/examine-") {
 				m.w.failf("an intruder has changed the object store: %s %s", operation, name)
 			}
-			return store.Fault{Delay: storeLatency}
+			return storetest.Fault{Delay: storeLatency}
 		}}, nil
 	}
 	ctx, cancel := context.WithCancel(m.w.ctx)

@@ -16,6 +16,7 @@ import (
 	"everpage/backup/store"
 	"everpage/backup/storecopy"
 	"everpage/deploy/test/sim/simpg"
+	"everpage/deploy/test/storetest"
 	"everpage/pageapi"
 	"everpage/pageapi/copyrecord"
 	pb "everpage/pageapi/pagepb/everpage/v1"
@@ -25,7 +26,7 @@ const copyLocation = "memory://copy"
 
 // secondCopy is the destination of all updates.
 type secondCopy struct {
-	objects *store.Memory
+	objects *storetest.Memory
 	debts   map[*source][]debt // nil until an update completes
 	update  *copyUpdate        // nil unless one awaits its check
 	doubted bool               // the last recovery has reported a loss, which the original may have had too
@@ -51,7 +52,7 @@ type copyUpdate struct {
 func (w *world) startCopy(a *arguments) {
 	w.finishCopy()
 	if w.second.objects == nil {
-		w.second.objects = store.NewMemory()
+		w.second.objects = storetest.NewMemory()
 	}
 	u := &copyUpdate{prune: a.flag("prune"), killAt: a.option("kill-at", ""), killAfter: int64(a.number(a.option("kill-after", "1000000")))}
 	if name := a.option("store", ""); name != "" {
@@ -90,11 +91,11 @@ func (w *world) startCopy(a *arguments) {
 
 // connect returns a store as the command sees it, and calls changing before each write and deletion.
 func (u *copyUpdate) connect(objects store.Store, changing func(operation, name string)) store.Store {
-	return &store.Faulty{Store: objects, Decide: func(operation, name string) store.Fault {
+	return &storetest.Faulty{Store: objects, Decide: func(operation, name string) storetest.Fault {
 		if operation == "put" || operation == "delete" {
 			changing(operation, name)
 		}
-		var fault store.Fault
+		var fault storetest.Fault
 		if u.mode != nil {
 			fault = u.mode(operation)
 		}
@@ -240,7 +241,7 @@ func (w *world) recordCopy(a *arguments) error {
 	record := copyrecord.Record{From: w.requireBucket().objects, Location: copyLocation, Began: time.Now(), MaxAge: a.duration(a.next())}
 	record.Damaged = a.flag("damaged")
 	if a.flag("other-store") {
-		record.From = store.NewMemory()
+		record.From = storetest.NewMemory()
 	}
 	return w.command(pageapi.DefaultSource, record.Send)
 }

@@ -11,10 +11,10 @@ import (
 	"time"
 
 	"everpage/backup"
-	"everpage/backup/store"
 	"everpage/backup/storecopy"
 	"everpage/cmd/doctor"
 	"everpage/deploy/test/sim/simpg"
+	"everpage/deploy/test/storetest"
 	"everpage/pageapi"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 )
@@ -35,7 +35,7 @@ func (w *world) checkVerdicts(*arguments) []string {
 		return err
 	}
 
-	copied := store.NewMemory()
+	copied := storetest.NewMemory()
 	_, copyErr := storecopy.Run(w.ctx, storecopy.Options{From: w.requireBucket().objects, To: copied, Dir: w.dir})
 	w.log.Info("SIM copy ended", "error", copyErr)
 	if copyErr == nil {
@@ -70,7 +70,7 @@ func doubtsBackup(r doctor.Result) bool {
 }
 
 // drillPartialCopy requires that a copy which has left something out recovers as far as its reach says.
-func (s *source) drillPartialCopy(copied *store.Memory) {
+func (s *source) drillPartialCopy(copied *storetest.Memory) {
 	w := s.w
 	contents, err := backup.ReadContents(w.ctx, copied, nil, nil)
 	if errors.Is(err, backup.ErrNoRoot) {

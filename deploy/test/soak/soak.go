@@ -115,8 +115,8 @@ func (s *soaking) start(ctx context.Context) (err error) {
 	}
 	every := s.grace().String()
 	if s.node, err = nodetest.Start(ctx, nodetest.Config{Binary: s.binary, Data: filepath.Join(s.dir, "node"), Args: []string{
-		"--store", "file://" + s.store, "--segment-blocks", "512", "--shards", "16", "--archive-every", "1s", "--backup-every", every, "--gc-grace", every, "--spool-keep", "1",
-		"--run", strconv.Itoa(2 << 20),
+		"--store", "file://" + s.store, "--segment-blocks", "512", "--shards", "16", "--archive-every", "1s", "--backup-every", every, "--gc-grace", every, "--wal-keep-size", "1",
+		"--memtable-size", strconv.Itoa(2 << 20),
 	}}); err != nil {
 		return err
 	}

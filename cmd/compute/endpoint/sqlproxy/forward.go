@@ -14,7 +14,6 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgproto3"
-	"github.com/xdg-go/scram"
 )
 
 // endpointWait is how long another endpoint may take for its first byte until it counts as gone.
@@ -36,13 +35,6 @@ func dialEndpoint(ctx context.Context, address string, b *Branch, parameters map
 	config.RuntimeParams[sourceSetting], config.RuntimeParams[forwardedSetting] = b.Name, "on"
 	// Endpoints need not share an authority. SCRAM proves that the other one knows the password, and is bound to its certificate.
 	config.TLSConfig, config.ChannelBinding = &tls.Config{InsecureSkipVerify: true, ServerName: endpointServerName}, "require"
-	config.TLSConfig.VerifyConnection = func(state tls.ConnectionState) error {
-		if _, err := scram.NewTLSServerEndpointBinding(&state); err != nil { // an earlier release, which is not gone
-			return &refusal{codeNotSupported, fmt.Sprintf("branch %q is served at %s, whose certificate allows no channel binding", b.Name, address),
-				"Connect to that address, or upgrade Everpage there."}
-		}
-		return nil
-	}
 	config.LookupFunc = func(_ context.Context, host string) ([]string, error) { return []string{host}, nil }
 	config.DialFunc = func(ctx context.Context, _, _ string) (net.Conn, error) {
 		conn, err := (&net.Dialer{Timeout: endpointWait}).DialContext(ctx, "tcp", address)

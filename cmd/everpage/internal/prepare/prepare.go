@@ -60,10 +60,7 @@ func Remaining(checks []*pb.Preflight) []*pb.Preflight {
 
 // LoginRefused reports whether a node's error may be due to a missing role or a missing line in pg_hba.conf.
 func LoginRefused(err error) bool {
-	if reason := pageapi.ReasonOf(err); reason != pageapi.UnspecifiedReason {
-		return reason == pageapi.LoginRefused
-	}
-	return slices.ContainsFunc(stream.LoginRefusals, func(kind error) bool { return strings.Contains(err.Error(), ": "+kind.Error()+": ") })
+	return pageapi.ReasonOf(err) == pageapi.LoginRefused
 }
 
 // ParseNetwork returns an address or a network as pg_hba.conf has it.
@@ -153,7 +150,7 @@ func (r Request) networks(role, database string) ([]string, error) {
 		return []string{address}, nil
 	}
 	if strings.Contains(refusals, stream.ErrNoHBA.Error()) {
-		// The node has advised no line, because there is none for these names, or because it runs an older release.
+		// The node has advised no line, because there is none for these names.
 		if err := stream.CheckHBANames(role, database); err != nil {
 			return nil, err
 		}

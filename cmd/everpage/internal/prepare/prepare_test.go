@@ -10,7 +10,6 @@ import (
 	"testing"
 
 	"everpage/deploy/test/pgtest"
-	"everpage/pageapi"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal/stream"
 )
@@ -37,7 +36,7 @@ func TestScriptPreparesServer(t *testing.T) {
 		uri := url.URL{Scheme: "postgresql", User: url.UserPassword(c.role, password), Host: fmt.Sprint("127.0.0.1:", s.Port()), Path: "/" + c.database}
 		options := stream.PlanOptions{Conninfo: uri.String(), Cluster: "main", Node: "node1"}
 		_, refusal := stream.Preflight(t.Context(), options)
-		if !stream.LoginRefused(refusal) || !LoginRefused(pageapi.WithReason(pageapi.UnspecifiedReason, refusal)) {
+		if !stream.LoginRefused(refusal) {
 			t.Fatalf("before the script: %v", refusal)
 		}
 		script, err := Script(Request{Conninfo: options.Conninfo, Refusal: refusal.Error()})

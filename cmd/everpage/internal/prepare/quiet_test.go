@@ -60,13 +60,13 @@ func askAsNode(t *testing.T, conninfo string) {
 	ctx := t.Context()
 	_, err := stream.Preflight(ctx, stream.PlanOptions{Conninfo: conninfo, Cluster: "main", Node: "node1"})
 	succeed(t, err)
-	_, err = stream.ReadActivity(ctx, conninfo, stream.ServerIdentity{})
+	_, err = new(stream.Connector).ReadActivity(ctx, conninfo, stream.ServerIdentity{})
 	succeed(t, err)
 
 	sql, err := stream.Connect(ctx, conninfo, stream.SQL, "")
 	succeed(t, err)
 	defer sql.Close()
-	files, err := stream.ReadFiles(ctx, sql, map[string][]byte{"postgresql.conf": []byte("app.tenant = 'a'\n")})
+	files, err := stream.ReadFiles(ctx, sql, map[string][]byte{"postgresql.conf": []byte("app.tenant = 'a'\n")}, nil)
 	succeed(t, err)
 	if !regexp.MustCompile(`app.tenant = '?a`).Match(append(files.Files["postgresql.conf"], files.Files["postgresql.auto.conf"]...)) {
 		t.Errorf("the custom setting is missing: %q", files.Files)

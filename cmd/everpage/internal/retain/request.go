@@ -74,9 +74,6 @@ func Prepare(ctx context.Context, c *pageapi.Client, req *pb.SetRetentionRequest
 	if err != nil {
 		return d, pageapi.CallError(address, err)
 	}
-	if current.Keep == nil && changesKeep(req) { // an older node would shorten the window and ignore the rest
-		return d, errors.New("kept points and kept WAL require cluster format 8, which the cluster takes after all nodes have run this release for 24 hours")
-	}
 	if req.TimeZone == nil && current.Keep.GetTimeZone() == "" && req.GetDaily()+req.GetMonthly() > 0 {
 		req.TimeZone = new("UTC")
 		if zone := primaryZone(); zone != nil {

@@ -237,12 +237,7 @@ func (s *Service) CreateBranch(ctx context.Context, r *pb.CreateBranchRequest) (
 		return nil, err
 	}
 	if id != r.Name {
-		c.Label, err = r.Name, s.RequireRestoreFormat(ctx, "use such a branch name")
-	} else if c.KeepLargeObjects {
-		err = s.RequireRestoreFormat(ctx, "use --keep-large-objects")
-	}
-	if err != nil {
-		return nil, err
+		c.Label = r.Name
 	}
 	if s.IsBranch {
 		c.From = s.Cluster.State().SourceName()
@@ -274,12 +269,9 @@ func checkScript(b *command.NamedBranch) error {
 	return nil
 }
 
-// RequireRestoreFormat raises the cluster to fsm.RestoreFormat for an action that needs it.
-func (s *Service) RequireRestoreFormat(ctx context.Context, action string) error {
-	return s.requireFormat(ctx, fsm.RestoreFormat, action)
-}
-
-func (s *Service) requireFormat(ctx context.Context, format uint32, action string) error {
+// requireSenderFormat raises the cluster to fsm.SenderFormat for an action that needs it.
+func (s *Service) requireSenderFormat(ctx context.Context, action string) error {
+	const format = fsm.SenderFormat
 	switch state := s.Cluster.State(); {
 	case state.Format >= format:
 		return nil
@@ -320,9 +312,6 @@ func (s *Service) awaitImport(ctx context.Context, lineage uint32) error {
 }
 
 func (s *Service) put(ctx context.Context, c *command.PutNamedBranch) (*pb.Branch, error) {
-	if !s.Cluster.State().AllKnow(fsm.NamedFormat) { // an older release must not find the command in the log
-		return nil, status.Error(codes.FailedPrecondition, "cannot create a branch until all nodes run a release that supports branches")
-	}
 	if err := s.checkScriptPlace(c); err != nil {
 		return nil, err
 	}
@@ -349,7 +338,7 @@ func (s *Service) RemoveBranch(ctx context.Context, r *pb.RemoveBranchRequest) (
 	if r.CreatedUs != 0 && r.CreatedUs != b.CreatedUS {
 		return nil, status.Errorf(codes.FailedPrecondition, "branch %q was replaced concurrently", b.Name)
 	}
-	if _, err := s.Cluster.Propose(ctx, &command.DropNamedBranch{Branch: b.Number, Force: fsm.Forced(s.Cluster.State(), r.Force)}); err != nil {
+	if _, err := s.Cluster.Propose(ctx, &command.DropNamedBranch{Branch: b.Number, Force: r.Force}); err != nil {
 		return nil, s.Status(err)
 	}
 	if now := s.Cluster.State().Named.Name(b.Name); now != nil && now.Password == b.Password {

@@ -10,7 +10,6 @@ import (
 
 	"everpage/cluster"
 	"everpage/cluster/command"
-	"everpage/cluster/fsm"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal/pg"
 )
@@ -83,11 +82,7 @@ func (s *Service) OpenBranch(ctx context.Context, r *pb.OpenBranchRequest) (*pb.
 	}
 	failure := pg.Text(r.Failure[:min(len(r.Failure), maxInitFailure)])
 	c := &command.OpenNamedBranch{Branch: b.Number, Epoch: r.Epoch, LSN: pg.LSN(r.Lsn), Failure: failure}
-	// Among older nodes, the branch counts as masked by privileges.
-	if b.Masks() && r.Masking != pb.Masking_MASKING_UNSPECIFIED && s.Cluster.State().AllKnow(fsm.RestoreFormat) {
-		if err := s.RequireRestoreFormat(ctx, "record the masking"); err != nil {
-			return nil, err
-		}
+	if b.Masks() {
 		c.Outcome = command.MaskedByPrivileges
 		if r.Masking == pb.Masking_MASKING_ERASED {
 			c.Outcome = command.Erased

@@ -51,16 +51,9 @@ func (s *Service) refresh(ctx context.Context, b *command.NamedBranch, c *comman
 		return nil, s.refuseRefresh(ctx, b, failure, why)
 	}
 	if c.Init != b.Init && s.Cluster.State().AllKnow(fsm.SenderFormat) { // it ends the sessions of developers on the old data
-		if err := s.requireFormat(ctx, fsm.SenderFormat, "replace a masking script"); err != nil {
+		if err := s.requireSenderFormat(ctx, "replace a masking script"); err != nil {
 			return nil, err
 		}
-	}
-	needsFormat := o.GetBeside() || added.Count() > 0
-	if !needsFormat || !s.Cluster.State().AllKnow(fsm.OperationsFormat) {
-		return s.put(ctx, c)
-	}
-	if err := s.requireFormat(ctx, fsm.OperationsFormat, "refresh a branch"); err != nil {
-		return nil, err
 	}
 	c.Unaccepted = added
 	if o.GetBeside() {
@@ -85,7 +78,7 @@ func (s *Service) acceptFindings(ctx context.Context, b *command.NamedBranch, na
 		return status.Error(codes.InvalidArgument, "the names for --accept are longer than "+pg.FormatSize(maxFindingBytes))
 	}
 	b.AcceptedFindings = all
-	return s.requireFormat(ctx, fsm.SenderFormat, "use --accept")
+	return s.requireSenderFormat(ctx, "use --accept")
 }
 
 // additions returns the tables and columns that the reset c would give b, and that were not accepted for its script.
@@ -143,14 +136,8 @@ func (s *Service) refuseRefresh(ctx context.Context, b *command.NamedBranch, fai
 	return status.Error(codes.FailedPrecondition, why.Error())
 }
 
-// failRefresh records a failure, and deletes the hidden branch if one is given. Among older nodes it does nothing.
+// failRefresh records a failure, and deletes the hidden branch if one is given.
 func (s *Service) failRefresh(ctx context.Context, name, hidden string, failure command.RefreshFailure) error {
-	if !s.Cluster.State().AllKnow(fsm.OperationsFormat) {
-		return nil
-	}
-	if err := s.requireFormat(ctx, fsm.OperationsFormat, "record a failed refresh"); err != nil {
-		return err
-	}
 	failure.AtUS = time.Now().UnixMicro()
 	_, err := s.Cluster.Propose(ctx, &command.FailRefresh{Name: name, Hidden: hidden, Failure: failure})
 	return s.Status(err)

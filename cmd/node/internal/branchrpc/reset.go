@@ -9,14 +9,13 @@ import (
 	"google.golang.org/grpc/status"
 
 	"everpage/cluster/command"
-	"everpage/cluster/fsm"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 )
 
 // successor returns a command that gives a branch a new lineage. A revoked branch gets a new password with it, and
 // a loss counts as accepted.
 func (s *Service) successor(b *command.NamedBranch, force bool) *command.PutNamedBranch {
-	c := &command.PutNamedBranch{NamedBranch: *b, Replaces: b.Number, Force: fsm.Forced(s.Cluster.State(), force)}
+	c := &command.PutNamedBranch{NamedBranch: *b, Replaces: b.Number, Force: force}
 	c.Number, c.Epochs, c.Backup, c.RestoredUS = 0, nil, nil, 0
 	c.Loss = command.BranchLoss{}
 	if b.Revoked {
@@ -28,9 +27,6 @@ func (s *Service) successor(b *command.NamedBranch, force bool) *command.PutName
 // ResetBranch implements pb.BranchServiceServer.
 func (s *Service) ResetBranch(ctx context.Context, r *pb.ResetBranchRequest) (*pb.Branch, error) {
 	b, err := s.findOwn(ctx, "reset")
-	if err == nil && len(s.Cluster.State().Named.Children(b.Name)) > 0 {
-		err = s.RequireRestoreFormat(ctx, "reset a branch that has children")
-	}
 	if err != nil {
 		return nil, err
 	}
@@ -49,9 +45,6 @@ func (s *Service) ReplaceBranchInit(ctx context.Context, r *pb.ReplaceBranchInit
 	c := s.successor(b, r.Force)
 	c.Init, c.KeepLargeObjects, c.Masked = r.Init, r.KeepLargeObjects, b.Masked || !b.Restricted
 	if err := checkScript(&c.NamedBranch); err != nil {
-		return nil, err
-	}
-	if err := s.RequireRestoreFormat(ctx, "replace the script of a branch"); err != nil {
 		return nil, err
 	}
 	return s.reset(ctx, b, c, r.At, r.Refresh)
@@ -95,9 +88,6 @@ func (s *Service) RestoreBranch(ctx context.Context, r *pb.RestoreBranchRequest)
 	}
 	at, err := s.locate(ctx, b, r.At)
 	if err != nil {
-		return nil, err
-	}
-	if err := s.RequireRestoreFormat(ctx, "restore a branch"); err != nil {
 		return nil, err
 	}
 	c := s.successor(b, r.Force)

@@ -12,7 +12,6 @@ import (
 	"time"
 
 	"everpage/backup"
-	"everpage/backup/store"
 	"everpage/chunk"
 	"everpage/cluster"
 	"everpage/cluster/command"
@@ -21,6 +20,7 @@ import (
 	"everpage/cmd/node/internal/objectstore"
 	"everpage/cmd/node/internal/peer"
 	"everpage/deploy/test/pgtest"
+	"everpage/deploy/test/storetest"
 	"everpage/redo"
 	"everpage/wal/pg"
 )
@@ -58,7 +58,7 @@ func newCache(t *testing.T) *Cache {
 	pages, err := chunk.Open(chunk.Options{Dir: dir, Redoer: redo.Redoer{Major: 15}, ReserveBytes: -1, Shards: 1})
 	must(t, err)
 	t.Cleanup(func() { must(t, pages.Close()) })
-	registry, bucket := objectstore.NewRegistry(c, pages, peers, time.Hour, log), store.NewMemory()
+	registry, bucket := objectstore.NewRegistry(c, pages, peers, time.Hour, log), storetest.NewMemory()
 	trimmer := NewTrimmer(TrimOptions{
 		State: c.State, Store: pages, Registry: registry, Verifier: &backup.Verifier{Source: backup.NewSource(bucket, registry), Store: bucket}, Log: log,
 	})

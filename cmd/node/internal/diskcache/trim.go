@@ -59,9 +59,6 @@ type TrimOptions struct {
 	Duties   *duty.Board
 }
 
-// trimFormat is the cluster format from which on nodes may trim.
-const trimFormat = fsm.TimelineFormat
-
 const (
 	// A shard is trimmed when the layers of what may go are as large as this part of the shard.
 	backgroundShare = 1.0 / 4
@@ -188,12 +185,11 @@ func (t *Trimmer) Shed(ctx context.Context, bytes uint64) (more bool, err error)
 	return false, nil
 }
 
-// Limit is the newest LSN up to which a branch may be trimmed; 0 if it may not be. Older releases would take a trimmed
-// shard for the whole history, and replace its backup with it.
+// Limit is the newest LSN up to which a branch may be trimmed; 0 if it may not be.
 func (t *Trimmer) Limit(branch uint32) pg.LSN {
 	s := t.opt.State()
 	p, ok := t.store.Durable(branch)
-	if !ok || p.Consistent == 0 || s.Format < trimFormat {
+	if !ok || p.Consistent == 0 {
 		return 0
 	}
 	to := min(p.Resume, t.opt.Registry.Current(branch, placement.Metadata).LSN) // no shard's layers end before these

@@ -13,6 +13,7 @@ import (
 	"everpage/chunk"
 	"everpage/cluster"
 	"everpage/cluster/fsm"
+	"everpage/deploy/test/storetest"
 	"everpage/redo"
 	"everpage/wal/pg"
 )
@@ -94,15 +95,6 @@ func TestLeasedMomentStays(t *testing.T) {
 	}
 }
 
-func TestNothingIsTrimmedWhileRollbackIsPossible(t *testing.T) {
-	b, ends := newHistory(t)
-	changeState(b, func(s *cluster.State) { s.Format = fsm.CompressedFormat })
-	must(t, b.trim(t.Context(), 0))
-	if !readsLocally(t, b, ends[0]) || b.opt.Trimmer.FillStart(1, true) != 0 {
-		t.Errorf("the shard has %+v", b.store.Coverage(1, 0))
-	}
-}
-
 func TestFencedNodeKeepsItsVersions(t *testing.T) {
 	b, ends := newHistory(t)
 	b.opt.Trimmer.opt.Fenced = func() bool { return true }
@@ -113,16 +105,16 @@ func TestFencedNodeKeepsItsVersions(t *testing.T) {
 }
 
 func TestVersionsOfDamagedLayersStay(t *testing.T) {
-	for name, damage := range map[string]func(*store.Memory, string, int64) error{
-		"corrupt": func(m *store.Memory, object string, offset int64) error { m.Flip(object, offset); return nil },
-		"missing": func(m *store.Memory, object string, _ int64) error { return m.Delete(t.Context(), object) },
+	for name, damage := range map[string]func(*storetest.Memory, string, int64) error{
+		"corrupt": func(m *storetest.Memory, object string, offset int64) error { m.Flip(object, offset); return nil },
+		"missing": func(m *storetest.Memory, object string, _ int64) error { return m.Delete(t.Context(), object) },
 	} {
 		b, ends := newHistory(t)
 		verifier := b.opt.Trimmer.opt.Verifier
 		list, err := verifier.Source.Manifests(t.Context(), []uint32{1}, 1)
 		must(t, err)
 		l := list[0].Layers[2]
-		must(t, damage(verifier.Store.(*store.Memory), l.Object, l.Offset+l.Length/2))
+		must(t, damage(verifier.Store.(*storetest.Memory), l.Object, l.Offset+l.Length/2))
 		if err := shrinkTo(t, b, 0); !errors.Is(err, store.ErrCorrupt) && !errors.Is(err, store.ErrNotExist) {
 			t.Errorf("%s layer: %v", name, err)
 		}

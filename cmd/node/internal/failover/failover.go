@@ -92,11 +92,6 @@ func (c *Coordinator) hasStore(s *cluster.State) bool {
 // lost primary must come back even while that is away.
 func (c *Coordinator) CheckKeepsLimit(s *cluster.State, branch uint32) error {
 	const subject = "a mount that keeps its limit as a primary"
-	for _, node := range s.Whole().Nodes {
-		if node.Format < fsm.TakeOverFormat {
-			return follow.StateErrorf("%s requires release 0.7 or later on all nodes; upgrade %s", subject, node.Name)
-		}
-	}
 	if !c.hasStore(s) {
 		return follow.StateErrorf("%s requires an object store; start the nodes with --store, or omit --disk", subject)
 	}

@@ -9,15 +9,13 @@ import (
 )
 
 func TestRequirementsOfKeepingALimit(t *testing.T) {
-	s := &fsm.State{Main: 1, Branches: []fsm.Branch{{Number: 1}}, Nodes: []fsm.Node{{Name: "a", Format: fsm.BackupFormat}}}
+	s := &fsm.State{Main: 1, Branches: []fsm.Branch{{Number: 1}}}
 	refused := func(text string) {
 		t.Helper()
 		if err := new(Coordinator).CheckKeepsLimit(s, 1); err == nil || !strings.Contains(err.Error(), text) {
 			t.Errorf("got %v, want %q", err, text)
 		}
 	}
-	refused("upgrade a")
-	s.Nodes[0].Format = fsm.TakeOverFormat
 	refused("--store")
 	s.StoreMark = "mark"
 	refused("everpage backup now")

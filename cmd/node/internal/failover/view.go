@@ -218,7 +218,7 @@ func (c *Coordinator) WhyUnreachable(ctx context.Context) string {
 		case report == nil && c.isAlive(m):
 			others++
 		case report == nil:
-		case follow.LacksSender(report.FollowMessage), report.FeederAddress() != "":
+		case follow.LacksSender(report.FollowMessage), report.GetFeeder() != "":
 			unconnected = append(unconnected, m.Name)
 		case report.FollowState == follow.StateStreaming:
 			others++

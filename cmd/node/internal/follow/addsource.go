@@ -28,9 +28,6 @@ func (a *Attacher) AddSource(ctx context.Context, name, conninfo string, kind pg
 	if _, taken := s.FindSource(name); taken {
 		return nil, StateErrorf("source %q already exists", name)
 	}
-	if !s.AllKnow(fsm.SourcesFormat) {
-		return nil, StateErrorf("cannot add a source until all nodes run a release that supports multiple sources")
-	}
 	if s.Node(a.cluster.ID()) == nil {
 		return nil, StateErrorf("this node is no longer a member of the cluster")
 	}

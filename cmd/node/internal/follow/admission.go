@@ -96,9 +96,6 @@ func forSource(s *cluster.State, text string) string { return hint.For(s.Source.
 
 // succession returns what a command needs that moves main to the server.
 func (j *judgment) succession() command.Succession {
-	if j.state.Format < fsm.TakeOverFormat {
-		return command.Succession{}
-	}
 	return command.Succession{Epoch: j.state.TakeOvers.Epoch, TakeOver: j.TakeOver()}
 }
 

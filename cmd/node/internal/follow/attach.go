@@ -203,9 +203,6 @@ func planAttach(s *cluster.State, st target, p applicant, conninfo string, kind 
 	default:
 		return attachContinue, nil
 	}
-	if !s.AllKnow(fsm.SeveralFormat) {
-		return step, StateErrorf("cannot start another history until all nodes run a release that supports multiple histories")
-	}
 	return step, nil
 }
 
@@ -392,9 +389,6 @@ func allNodes(fsm.Node) bool { return true }
 // begin commits the start of a new history, or the return to an earlier one if to.Importer is empty.
 func (a *Attacher) begin(ctx context.Context, to command.Attach, p applicant, reason string) error {
 	s := a.cluster.State()
-	if !s.AllKnow(fsm.SeveralFormat) {
-		return StateErrorf("%s: cannot start another history until all nodes run a release that supports multiple histories", reason)
-	}
 	return a.changeRound(ctx, func() error {
 		begin := &command.BeginHistory{Attach: to, Timeline: p.server().Timeline, Reason: reason, Epoch: s.Follow.Epoch, Succession: p.succession()}
 		_, err := a.cluster.Propose(ctx, begin)
@@ -435,7 +429,7 @@ func (a *Attacher) changeRound(ctx context.Context, commit func() error) error {
 func (a *Attacher) resumeHistory(ctx context.Context, conninfo string, kind pg.ServerKind, server stream.Server, slots []string) (bool, error) {
 	s := a.cluster.State()
 	b := s.Earlier(server.SystemID, server.Major, server.Timeline)
-	if b == nil || !s.AllKnow(fsm.ReturnFormat) {
+	if b == nil {
 		return false, nil
 	}
 	if have := a.applied(b.Number); server.Position < have && !server.InRecovery {

@@ -8,6 +8,7 @@ import (
 	"everpage/backup/store"
 	"everpage/chunk"
 	"everpage/cluster/command"
+	"everpage/deploy/test/storetest"
 )
 
 // The final check covers branches, because the other node that had them a moment ago may be stranded too.
@@ -36,7 +37,7 @@ func TestDiscardKeepsTheOnlyCopyOfABranch(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	objects := store.NewMemory()
+	objects := storetest.NewMemory()
 	// A single node never discards anything, so only the reason differs.
 	check := func(when, reason string) {
 		t.Helper()

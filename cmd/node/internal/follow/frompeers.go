@@ -37,7 +37,7 @@ func feedingTree(h *host.Host) fanout.Tree {
 	var nodes []fanout.Node
 	for _, n := range s.Nodes {
 		alive, _ := h.Cluster.Alive(n.ID)
-		nodes = append(nodes, fanout.Node{ID: n.ID, Alive: alive, Slot: h.Chosen(s, n.ID), Flat: n.Format <= fsm.BackupFormat})
+		nodes = append(nodes, fanout.Node{ID: n.ID, Alive: alive, Slot: h.Chosen(s, n.ID)})
 	}
 	return fanout.Lay(nodes)
 }

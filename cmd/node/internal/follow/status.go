@@ -62,7 +62,7 @@ func (r *reporter) setFailed(state, message string, cause error) {
 // setFed reports that the node takes its WAL from the one at an address.
 func (r *reporter) setFed(address string) {
 	r.update(func(s *Status) {
-		s.State, s.Message, s.Cause, s.Feeder = StateStreaming, survey.FedFrom+address, nil, address
+		s.State, s.Message, s.Cause, s.Feeder = StateStreaming, "from node "+address, nil, address
 	})
 }
 

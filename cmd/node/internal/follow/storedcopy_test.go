@@ -10,10 +10,11 @@ import (
 	"everpage/backup"
 	"everpage/backup/store"
 	"everpage/cluster/command"
+	"everpage/deploy/test/storetest"
 )
 
 func TestStoredCopyIsRead(t *testing.T) {
-	ctx, objects := t.Context(), store.NewMemory()
+	ctx, objects := t.Context(), storetest.NewMemory()
 	must := func(err error) {
 		t.Helper()
 		if err != nil {

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"everpage/backup/store"
+	"everpage/deploy/test/storetest"
 	"everpage/wal"
 )
 
@@ -24,7 +25,7 @@ func TestReadOnlyNodeNamesWALThatItCannotReach(t *testing.T) {
 		{wal.Segment{Timeline: 1, Number: current + 2}, "after a gap"},
 		{wal.Segment{Timeline: 2, Number: current}, "timeline 2"},
 	} {
-		objects := store.NewMemory()
+		objects := storetest.NewMemory()
 		name := fmt.Sprintf("wal/%d/%08X/%s", options.SystemID, c.archived.Timeline, c.archived.Name(options.SegmentSize))
 		if err := objects.Put(t.Context(), name, store.Bytes([]byte("only listed"))); err != nil {
 			t.Fatal(err)

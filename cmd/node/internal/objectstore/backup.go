@@ -132,26 +132,25 @@ func New(opt Options) *Objects {
 	o.Source.Kept, o.Source.Caches = o.store.Kept, &o.Backend.caches
 	o.Restorer = &backup.ShardRestorer{Source: o.Source, Store: o.Backend.restores.Limit(o.Store), Target: o.store, Room: opt.Room, Log: opt.Log}
 	o.Uploader = backup.New(backup.Options{
-		Store:        o.Backend.uploads.Limit(withSalvaged),
-		Registry:     o.Registry,
-		History:      o.store,
-		Damage:       o.Damage,
-		Root:         o.root,
-		Retained:     o.retained,
-		Archived:     opt.Archive.End,
-		Hurry:        opt.Archive.Hurry,
-		Owns:         o.owns,
-		Stamper:      o.reconciler,
-		Wrote:        func(root *backup.Root) { o.known.set(root, time.Now(), nil) },
-		Known:        o.Branches,
-		Dir:          opt.Pack,
-		PackBytes:    opt.PackBytes,
-		Every:        opt.Every,
-		Bytes:        opt.Bytes,
-		Shared:       opt.Shared,
-		Log:          opt.Log,
-		Report:       opt.Duties.For(duty.Housekeeping),
-		RetainImages: func() bool { return o.cluster.State().Format >= fsm.ImagesFormat },
+		Store:     o.Backend.uploads.Limit(withSalvaged),
+		Registry:  o.Registry,
+		History:   o.store,
+		Damage:    o.Damage,
+		Root:      o.root,
+		Retained:  o.retained,
+		Archived:  opt.Archive.End,
+		Hurry:     opt.Archive.Hurry,
+		Owns:      o.owns,
+		Stamper:   o.reconciler,
+		Wrote:     func(root *backup.Root) { o.known.set(root, time.Now(), nil) },
+		Known:     o.Branches,
+		Dir:       opt.Pack,
+		PackBytes: opt.PackBytes,
+		Every:     opt.Every,
+		Bytes:     opt.Bytes,
+		Shared:    opt.Shared,
+		Log:       opt.Log,
+		Report:    opt.Duties.For(duty.Housekeeping),
 	})
 	return o
 }
@@ -272,18 +271,12 @@ func (o *Objects) root() (backup.Root, bool) {
 		}
 	}
 	r := backup.Root{
-		Cluster: o.opt.ClusterName, SystemID: of.SystemID, Major: of.Major, WALSegmentSize: of.SegmentSize, History: history,
+		Format: backup.PointsRoot, Cluster: o.opt.ClusterName, SystemID: of.SystemID, Major: of.Major, WALSegmentSize: of.SegmentSize, History: history,
 		Conninfo: stream.WithoutPassword(s.Follow.Conninfo), Primary: s.Follow.Primary, Kind: s.Follow.Kind, NextTimeline: s.NextTimeline,
 		Retention: s.Retention, RetentionBytes: s.RetentionBytes, Horizons: map[uint32]pg.LSN{}, Keep: backup.Keep(s.Keep),
 	}
 	r.ClockSetback = pg.LSN(o.setback.Load())
 	describeSources(s, &r)
-	switch {
-	case s.Format >= fsm.PointsFormat:
-		r.Format = backup.PointsRoot
-	case s.Format >= fsm.CompressedFormat:
-		r.Format = backup.CompressedRoot
-	}
 	for _, x := range s.Nodes {
 		if slot, err := stream.NodeSlot(fsm.SlotOwner(o.opt.ClusterName, s.SourceName()), x.Name); err == nil {
 			r.Slots = append(r.Slots, slot)

@@ -8,17 +8,12 @@ import (
 	"everpage/backup"
 	"everpage/backup/store"
 	"everpage/cluster/command"
-	"everpage/cluster/fsm"
 	"everpage/cmd/node/internal/clocks"
 )
 
 // Cutoff returns the cutoff of garbage collection, for the rules in backup/cutoff.go.
 func (a *Registry) Cutoff() time.Time {
-	s := a.cluster.State()
-	if !s.AllKnow(fsm.OperationsFormat) {
-		return time.Time{}
-	}
-	return time.UnixMicro(s.CollectedUS)
+	return time.UnixMicro(a.cluster.State().CollectedUS)
 }
 
 // Probe tests that this node can write to the store. It returns a warning if the store's clock differs from the node's.

@@ -12,6 +12,7 @@ import (
 	"everpage/backup"
 	"everpage/backup/store"
 	"everpage/cmd/node/internal/reconcile"
+	"everpage/deploy/test/storetest"
 )
 
 // checkRefusesChanges expects a write and a deletion to fail with a message.
@@ -30,7 +31,7 @@ func claimAs(s store.Store, cluster string) *backup.Owner {
 }
 
 func TestOnlyAReconciledSourceChangesTheStore(t *testing.T) {
-	s := store.NewMemory()
+	s := storetest.NewMemory()
 	checkRefusesChanges(t, &gate{Store: s, readOnly: true}, "owner/x", "--read-only")
 	checkRefusesChanges(t, &gate{Store: s}, "layers/x", "during a recovery")
 
@@ -48,7 +49,7 @@ func TestOnlyAReconciledSourceChangesTheStore(t *testing.T) {
 
 func TestSecondInstanceChangesNothing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := store.NewMemory()
+		s := storetest.NewMemory()
 		original := &backup.Heartbeat{Owner: claimAs(s, "a"), Place: "there"}
 		go func() {
 			for original.Beat(t.Context()) == nil {
@@ -66,7 +67,7 @@ func TestSecondInstanceChangesNothing(t *testing.T) {
 }
 
 func TestUnconfirmedStoreIsNeitherChangedNorListed(t *testing.T) {
-	s := store.NewMemory()
+	s := storetest.NewMemory()
 	node := &shared{Identity: reconcile.NewIdentity(reconcile.IdentityOptions{
 		Nodes: reconcile.Nodes{Cluster: startCluster(t, "host=primary")}, Objects: s, Data: t.TempDir(),
 		Markable: func(context.Context) error { return backup.ErrTaken },

@@ -8,7 +8,6 @@ import (
 	"everpage/backup"
 	"everpage/backup/store"
 	"everpage/cluster"
-	"everpage/cluster/fsm"
 	"everpage/cmd/node/internal/duty"
 	"everpage/cmd/node/internal/reconcile"
 	"everpage/wal/retry"
@@ -112,7 +111,6 @@ func (o *Objects) runHeartbeat(ctx context.Context) error {
 func (o *Objects) beat(ctx context.Context, heartbeat *backup.Heartbeat) error {
 	ctx, cancel := context.WithTimeout(ctx, backup.HeartbeatInterval)
 	defer cancel()
-	heartbeat.Plain = o.cluster.State().Format < fsm.BackupFormat
 	err := heartbeat.Beat(ctx)
 	if !errors.Is(err, backup.ErrTaken) && !errors.Is(err, backup.ErrHeartbeatLost) {
 		return err

@@ -31,7 +31,7 @@ func (b *Backend) For(source fsm.SourceInfo) *Backend {
 // alwaysRooted reports whether a source gets a root even while it has no branch. A recovery then knows that it exists,
 // which other sources there are, and that a deleted history is gone.
 func alwaysRooted(s *cluster.State) bool {
-	return s.Format >= fsm.SourcesFormat && !s.Source.Purging() && (s.Source.ID != "" || len(s.Sources) > 0 || s.Follow.Several)
+	return !s.Source.Purging() && (s.Source.ID != "" || len(s.Sources) > 0 || s.Follow.Several)
 }
 
 // describeSources adds to a root what a recovery must know of its source and, in that of the default source, of the others.
@@ -40,7 +40,7 @@ func describeSources(s *cluster.State, r *backup.Root) {
 	for _, source := range s.Sources {
 		r.Sources = append(r.Sources, recordOf(source.SourceInfo))
 	}
-	if s.Source.ID == "" && s.Format >= fsm.SourcesFormat { // also for the sake of sources that a recovery has skipped
+	if s.Source.ID == "" { // also for the sake of sources that a recovery has skipped
 		r.NextBranch = s.NextBranch
 	}
 }

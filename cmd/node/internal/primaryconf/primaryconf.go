@@ -23,7 +23,6 @@ import (
 	"everpage/chunk/ingest"
 	"everpage/cluster"
 	"everpage/cluster/command"
-	"everpage/cluster/fsm"
 	"everpage/cmd/compute/inquiry"
 	"everpage/cmd/node/internal/clocks"
 	"everpage/cmd/node/internal/duty"
@@ -149,10 +148,10 @@ func (c *Config) Refresh(ctx context.Context, branch uint32, at pg.LSN) (current
 }
 
 // capture reads the primary's files and commits those that have changed. Unless force is set, it skips them if the
-// primary has not reloaded since the last capture. It does nothing until all nodes support fsm.FilesFormat.
+// primary has not reloaded since the last capture.
 func (c *Config) capture(ctx context.Context, force bool) (err error) {
 	st, ok := c.opt.Primary()
-	if !ok || !c.opt.Cluster.State().AllKnow(fsm.FilesFormat) {
+	if !ok {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, filesWait)

@@ -7,12 +7,12 @@ import (
 	"testing/synctest"
 
 	"everpage/backup"
-	"everpage/backup/store"
 	"everpage/cluster/fsm"
+	"everpage/deploy/test/storetest"
 )
 
 func TestChangedStoreIsReconciledBeforeTheNextRoot(t *testing.T) {
-	s := store.NewMemory()
+	s := storetest.NewMemory()
 	c := newCluster(t, "a", fsm.Format)
 	changed := make(chan struct{})
 	r := c.start(s)
@@ -45,7 +45,7 @@ func TestStoreOfAnotherClusterGetsNoMark(t *testing.T) {
 		if err := g.running["a"].Renew(g.t.Context()); !errors.Is(err, backup.ErrTaken) {
 			g.t.Errorf("a renewal: %v", err)
 		}
-		g.start("a", &bucket{store.NewMemory(), "other"})
+		g.start("a", &bucket{storetest.NewMemory(), "other"})
 		g.running["a"].opt.Markable = taken
 		g.expect("a", backup.ErrTaken)
 	}))

@@ -46,7 +46,7 @@ type IdentityOptions struct {
 	Log     *slog.Logger
 }
 
-// Identity decides, for all sources of a node, whether its store is the cluster's. Before fsm.BackupFormat it admits any.
+// Identity decides, for all sources of a node, whether its store is the cluster's.
 type Identity struct {
 	opt        IdentityOptions
 	last       atomic.Pointer[finding]
@@ -123,7 +123,7 @@ func (id *Identity) Wrong() error {
 
 // IsConfirmed reports whether the last finding allows writes.
 func (id *Identity) IsConfirmed() bool {
-	return id.last.Load().verdict == confirmed || id.state().Format < fsm.BackupFormat
+	return id.last.Load().verdict == confirmed
 }
 
 // Rebuild tells that the operator has chosen this node's store in place of a lost one.
@@ -133,9 +133,6 @@ func (id *Identity) Rebuild() { id.rebuilding.Store(true) }
 // of the mark, and otherwise none.
 func (id *Identity) Check(ctx context.Context) error {
 	s, last := id.state(), id.last.Load()
-	if s.Format < fsm.BackupFormat {
-		return nil
-	}
 	if last.verdict != confirmed || last.holds(s) {
 		return last.err
 	}

@@ -17,6 +17,7 @@ import (
 	"everpage/backup/store"
 	"everpage/cluster/command"
 	"everpage/cluster/fsm"
+	"everpage/deploy/test/storetest"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 )
 
@@ -47,7 +48,7 @@ func inGroup(nodes string, test func(g *group, first *bucket)) func(*testing.T) 
 			_, err := g.Propose(t.Context(), &command.PutNode{ID: name, Name: name, PageAddress: name, Format: fsm.Format})
 			must(t, err)
 		}
-		first := &bucket{store.NewMemory(), "first"}
+		first := &bucket{storetest.NewMemory(), "first"}
 		g.start(nodes, first)
 		for _, letter := range nodes + nodes { // twice, so that all have seen the last mark
 			must(t, g.running[string(letter)].AdmitWrite(t.Context()))
@@ -152,13 +153,13 @@ func TestOnlyAMajorityMovesTheStore(t *testing.T) {
 
 func TestStoreWithoutTheMark(t *testing.T) {
 	synctest.Test(t, inGroup("abc", func(g *group, first *bucket) {
-		other := &bucket{store.NewMemory(), "other"}
+		other := &bucket{storetest.NewMemory(), "other"}
 		g.start("ab", other)
 		g.expect("ab", ErrWrongStore)
 		g.stop("c")
 		g.expect("ab", errUnconfirmed)
 
-		first.Store = store.NewMemory() // it is set back
+		first.Store = storetest.NewMemory() // it is set back
 		g.start("ab", first)
 		g.expect("ab", nil)
 
@@ -184,11 +185,11 @@ func TestLeaderNoticesAnExchangedStore(t *testing.T) {
 func TestFullStoreAllowsDeletionsAfterARestart(t *testing.T) {
 	synctest.Test(t, inGroup("abc", func(g *group, first *bucket) {
 		roomy := first.Store
-		first.Store = &store.Faulty{Store: roomy, Decide: func(operation, _ string) store.Fault {
+		first.Store = &storetest.Faulty{Store: roomy, Decide: func(operation, _ string) storetest.Fault {
 			if operation != "put" {
-				return store.Fault{}
+				return storetest.Fault{}
 			}
-			return store.Fault{Err: &store.Error{Op: operation, Kind: store.ErrUnavailable, Err: syscall.ENOSPC}}
+			return storetest.Fault{Err: &store.Error{Op: operation, Kind: store.ErrUnavailable, Err: syscall.ENOSPC}}
 		}}
 		g.start("abc", first)
 		g.expect("a", syscall.ENOSPC)
@@ -204,8 +205,8 @@ func TestSimultaneousStartsLeaveOneMark(t *testing.T) {
 		ctx := g.t.Context()
 		const foreign = markDir + "notes.txt"
 		must(g.t, first.Put(ctx, foreign, store.Bytes([]byte("x"))))
-		g.start("abcde", &bucket{&store.Faulty{Store: first, Decide: func(_, _ string) store.Fault {
-			return store.Fault{Delay: time.Millisecond}
+		g.start("abcde", &bucket{&storetest.Faulty{Store: first, Decide: func(_, _ string) storetest.Fault {
+			return storetest.Fault{Delay: time.Millisecond}
 		}}, first.url})
 		var starting sync.WaitGroup
 		for name, id := range g.running {
@@ -228,7 +229,7 @@ func TestSimultaneousStartsLeaveOneMark(t *testing.T) {
 }
 
 func TestMarkCannotBeDamaged(t *testing.T) {
-	ctx, raw := t.Context(), store.NewMemory()
+	ctx, raw := t.Context(), storetest.NewMemory()
 	file := filepath.Join(t.TempDir(), "store.keys")
 	must(t, os.WriteFile(file, []byte("first "+strings.Repeat("ab", 32)+"\n"), 0o600))
 	keys, err := store.ReadKeys(file)

@@ -125,7 +125,7 @@ func (id *Identity) Renew(ctx context.Context) error {
 // renewIfDue lets each leader renew the mark, and again daily. That finds a store that was exchanged under a running node.
 func (id *Identity) renewIfDue(ctx context.Context) error {
 	c := id.opt.Nodes.Cluster
-	if !c.IsLeader() || id.state().Format < fsm.BackupFormat {
+	if !c.IsLeader() {
 		return nil
 	}
 	if err := id.working.Acquire(ctx, 1); err != nil {

@@ -16,6 +16,7 @@ import (
 	"everpage/backup/store"
 	"everpage/cluster/command"
 	"everpage/cluster/fsm"
+	"everpage/deploy/test/storetest"
 )
 
 // testCluster applies commands to a real state, without Raft. A copy of it is a snapshot of its disk.
@@ -94,7 +95,7 @@ func writeRoot(t *testing.T, r *Reconciler) *backup.Root {
 }
 
 func copyOf(t *testing.T, s store.Store) store.Store {
-	copied := store.NewMemory()
+	copied := storetest.NewMemory()
 	must(t, s.List(t.Context(), "", func(i store.Info) error {
 		body, err := store.ReadAll(t.Context(), s, i.Name, 0, -1)
 		must(t, err)
@@ -112,36 +113,32 @@ func wantState(t *testing.T, what string, r *Reconciler, want State) {
 }
 
 func TestSetBack(t *testing.T) {
-	for _, format := range []uint32{fsm.SlotsFormat, fsm.OperationsFormat} {
-		t.Run(fmt.Sprint("format ", format), func(t *testing.T) {
-			s := store.NewMemory()
-			c := newCluster(t, "a", format)
-			r := c.start(s)
-			writeRoot(t, r)
-			snapshot := *c
-			olderStore := copyOf(t, s)
-			c.work(t, 1)
-			writeRoot(t, r)
+	s := storetest.NewMemory()
+	c := newCluster(t, "a", fsm.Format)
+	r := c.start(s)
+	writeRoot(t, r)
+	snapshot := *c
+	olderStore := copyOf(t, s)
+	c.work(t, 1)
+	writeRoot(t, r)
 
-			wantState(t, "a restart", c.start(s), Reconciled)
-			wantState(t, "the store set back", c.start(olderStore), Reconciled)
-			wantState(t, "both set back", snapshot.start(olderStore), Reconciled)
-			wantState(t, "the disk set back", snapshot.start(s), Outdated)
-			follower := testCluster{state: snapshot.state, leader: c.state}
-			wantState(t, "a follower that lags", follower.start(s), Reconciled)
-		})
-	}
+	wantState(t, "a restart", c.start(s), Reconciled)
+	wantState(t, "the store set back", c.start(olderStore), Reconciled)
+	wantState(t, "both set back", snapshot.start(olderStore), Reconciled)
+	wantState(t, "the disk set back", snapshot.start(s), Outdated)
+	follower := testCluster{state: snapshot.state, leader: c.state}
+	wantState(t, "a follower that lags", follower.start(s), Reconciled)
 }
 
 func TestOutdatedClusterCannotOvertake(t *testing.T) {
-	s := store.NewMemory()
+	s := storetest.NewMemory()
 	c := newCluster(t, "a", fsm.Format)
 	writeRoot(t, c.start(s))
 	snapshot := *c
 	writeRoot(t, c.start(s))
 
 	snapshot.work(t, 100)
-	elsewhere := store.NewMemory()
+	elsewhere := storetest.NewMemory()
 	for range 5 {
 		writeRoot(t, snapshot.start(elsewhere))
 	}
@@ -151,7 +148,7 @@ func TestOutdatedClusterCannotOvertake(t *testing.T) {
 }
 
 func TestFailedWritesKeepTheNewestRootKnown(t *testing.T) {
-	s := store.NewMemory()
+	s := storetest.NewMemory()
 	c := newCluster(t, "a", fsm.Format)
 	writeRoot(t, c.start(s))
 	for range 300 {
@@ -164,10 +161,10 @@ func TestFailedWritesKeepTheNewestRootKnown(t *testing.T) {
 }
 
 func TestRootsOfEarlierReleases(t *testing.T) {
-	s := store.NewMemory()
+	s := storetest.NewMemory()
 	root := backup.Root{Branches: []backup.BranchRoot{{Branch: 1, Manifests: []backup.ManifestRoot{{Ref: "m", LSN: 200}}}}}
 	putRoot(t, s, root)
-	c := newCluster(t, "a", fsm.SlotsFormat)
+	c := newCluster(t, "a", fsm.Format)
 	wantState(t, "an unknown lineage", c.start(s), Outdated)
 	c.state.NextBranch = 2
 	wantState(t, "a deleted lineage", c.start(s), Reconciled)
@@ -185,7 +182,7 @@ func TestRootsOfEarlierReleases(t *testing.T) {
 func TestClaims(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const firstClaim, secondClaim = "owner/0000000000000001", "owner/0000000000000002"
-		s := store.NewMemory()
+		s := storetest.NewMemory()
 		first := newCluster(t, "a", fsm.Format)
 		root := writeRoot(t, first.start(s))
 		beforeRecovery := copyOf(t, s)
@@ -240,7 +237,7 @@ func TestClaims(t *testing.T) {
 // A node that leads only a named source archives WAL, but writes no heartbeat that would tell it of a successor.
 func TestWriterNoticesASuccessor(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := store.NewMemory()
+		s := storetest.NewMemory()
 		r := newCluster(t, "a", fsm.Format).start(s)
 		writeRoot(t, r)
 		for range 2 {

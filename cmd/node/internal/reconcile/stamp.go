@@ -6,7 +6,6 @@ import (
 
 	"everpage/backup"
 	"everpage/cluster/command"
-	"everpage/cluster/fsm"
 )
 
 // Stamp implements backup.Stamper.
@@ -15,9 +14,6 @@ func (r *Reconciler) Stamp(ctx context.Context) ([]backup.Stamp, error) {
 		return nil, err
 	}
 	s := r.opt.Cluster.State()
-	if s.Format < fsm.OperationsFormat {
-		return []backup.Stamp{{Cluster: s.ID, Serial: s.Index}}, nil
-	}
 
 	// The state remembers only so many writers. Recording the store's newest root again keeps it among them, even if
 	// one leader after another fails to write its own.
@@ -42,9 +38,6 @@ func (r *Reconciler) Stamp(ctx context.Context) ([]backup.Stamp, error) {
 
 // Adopt records that a source was recovered from a root, and so descends from it and from its ancestors.
 func Adopt(ctx context.Context, c Cluster, root *backup.Root) error {
-	if c.State().Format < fsm.OperationsFormat { // the node has joined an older cluster
-		return nil
-	}
 	var record command.RecordRoots
 	for _, stamp := range root.Stamps {
 		record.Stamps = append(record.Stamps, command.RootStamp(stamp))

@@ -9,6 +9,7 @@ import (
 
 	"everpage/backup"
 	"everpage/backup/store"
+	"everpage/deploy/test/storetest"
 )
 
 func TestOwnerOfAFullStoreIsNotDead(t *testing.T) {
@@ -19,11 +20,11 @@ func TestOwnerOfAFullStoreIsNotDead(t *testing.T) {
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			began := time.Now()
-			s := &store.Faulty{Store: store.NewMemory(), Decide: func(operation, _ string) store.Fault {
+			s := &storetest.Faulty{Store: storetest.NewMemory(), Decide: func(operation, _ string) storetest.Fault {
 				if age := time.Since(began); operation == "put" && age > 0 && age < full {
-					return store.Fault{Err: store.ErrUnavailable}
+					return storetest.Fault{Err: store.ErrUnavailable}
 				}
-				return store.Fault{}
+				return storetest.Fault{}
 			}}
 			go func() {
 				heartbeat := backup.Heartbeat{Owner: &backup.Owner{Store: s, ID: "a"}}

@@ -11,6 +11,7 @@ import (
 	"everpage/backup"
 	"everpage/backup/store"
 	"everpage/cluster/placement"
+	"everpage/deploy/test/storetest"
 )
 
 // sealed is a root as the object store has it.
@@ -61,7 +62,7 @@ func TestReadPlan(t *testing.T) {
 		{"those of the default source are", objects{layer: "", a.Dir() + root: complete(2)}, nil, "has layers, but no root"},
 		{"the default source is skipped", objects{root: complete(1)}, []string{"default"}, "cannot be skipped"},
 	} {
-		s := store.NewMemory()
+		s := storetest.NewMemory()
 		for name, body := range c.objects {
 			if err := s.Put(t.Context(), name, store.Bytes([]byte(body))); err != nil {
 				t.Fatal(err)

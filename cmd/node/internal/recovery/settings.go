@@ -8,7 +8,6 @@ import (
 	"everpage/backup"
 	"everpage/cluster"
 	"everpage/cluster/command"
-	"everpage/cluster/fsm"
 	"everpage/cmd/node/internal/objectstore"
 )
 
@@ -23,7 +22,7 @@ const (
 
 // recoverSettings restores the settings of the whole cluster from the root of the default source, which may be nil.
 func (r *Recovery) recoverSettings(ctx context.Context, top *backup.Root, c *cluster.Cluster) error {
-	if top == nil || c.State().Format < fsm.TakeOverFormat { // only a cluster that this node has joined can be older
+	if top == nil {
 		return nil
 	}
 	settings, err := objectstore.SettingsOf(top)

@@ -6,7 +6,6 @@ import (
 
 	"everpage/backup"
 	"everpage/chunk"
-	"everpage/cluster/fsm"
 	"everpage/cluster/placement"
 	"everpage/wal/pg"
 	"everpage/wal/retry"
@@ -56,9 +55,6 @@ func (r *Retention) forgetDroppedOf(ctx context.Context, branch uint32) error {
 // served implements chunk.CollectOptions.Backup.
 func (r *Retention) served(ctx context.Context, branch uint32) chunk.Served {
 	s := r.opt.Cluster.State()
-	if s.Format < fsm.OperationsFormat { // older releases send the pages of dropped relations to their peers
-		return chunk.Served{}
-	}
 	if !r.hasBackup(s) {
 		return chunk.Served{From: ^pg.LSN(0)}
 	}

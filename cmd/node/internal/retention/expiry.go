@@ -31,7 +31,7 @@ func (r *Retention) outlived(s *cluster.State, b fsm.Branch, starts map[uint32]p
 	if s.Horizon(b.Number).Expired {
 		return true
 	}
-	if s.Format < fsm.OperationsFormat || b.Number == s.Main {
+	if b.Number == s.Main {
 		return false
 	}
 	startsWithin := func(later fsm.Branch) bool { return later.Number > b.Number && starts[later.Number] > later.Fork }

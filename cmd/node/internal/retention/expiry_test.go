@@ -45,7 +45,7 @@ func restoredHistory(t *testing.T) (r *Retention, s *fsm.State, newest time.Time
 	if err := errors.Join(write(1, 1, 2), store.Fork(1, 2, 1500), write(2, 10, 20)); err != nil {
 		t.Fatal(err)
 	}
-	s = &fsm.State{Format: fsm.OperationsFormat, Main: 2, Branches: []fsm.Branch{{Number: 1}, {Number: 2, Parent: 1, Fork: 1500}}}
+	s = &fsm.State{Main: 2, Branches: []fsm.Branch{{Number: 1}, {Number: 2, Parent: 1, Fork: 1500}}}
 	return New(Options{Store: store}), s, newest
 }
 

@@ -14,7 +14,6 @@ import (
 	"everpage/chunk"
 	"everpage/cluster"
 	"everpage/cluster/command"
-	"everpage/cluster/fsm"
 	"everpage/cluster/pki"
 	"everpage/cluster/placement"
 	"everpage/cmd/node/internal/follow"
@@ -113,10 +112,7 @@ func (a *admin) Detach(ctx context.Context, req *pb.DetachRequest) (*pb.DetachRe
 
 // DropHistory marks history as deleted, or takes that back.
 func (a *admin) DropHistory(ctx context.Context, r *pb.DropHistoryRequest) (*pb.DropHistoryResponse, error) {
-	if !a.n.cluster.State().AllKnow(fsm.SeveralFormat) {
-		return nil, status.Error(codes.FailedPrecondition, "cannot delete history until all nodes run a release that supports it")
-	}
-	_, err := a.n.cluster.Propose(ctx, &command.DropHistory{Branch: r.Branch, Undo: r.Undo, Force: fsm.Forced(a.n.cluster.State(), r.Force)})
+	_, err := a.n.cluster.Propose(ctx, &command.DropHistory{Branch: r.Branch, Undo: r.Undo, Force: r.Force})
 	return &pb.DropHistoryResponse{}, adminError(err)
 }
 

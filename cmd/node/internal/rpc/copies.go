@@ -50,14 +50,11 @@ func (s *backupService) RecordCopy(ctx context.Context, r *pb.RecordCopyRequest)
 		return nil, adminError(err)
 	}
 	state := s.n.cluster.State()
-	if state.Format < fsm.BackupFormat { // older releases stop at the command
-		return nil, status.Errorf(codes.FailedPrecondition, "copies are recorded from cluster format %d on, a day after all nodes were upgraded", fsm.BackupFormat)
-	}
 	if !r.Forget && state.StoreMark != "" && !slices.Contains(r.Marks, state.StoreMark) {
 		return &pb.RecordCopyResponse{OtherStore: true}, nil
 	}
 	record := command.Copy{Location: r.Location, Began: began.UnixMicro(), MaxAge: time.Duration(r.MaxAgeSeconds * float64(time.Second)), Bytes: r.Bytes}
-	record.Review = reviewFromWire(r.Problems, state)
+	record.Review = reviewFromWire(r.Problems)
 	if r.Damaged {
 		record = command.Copy{Location: r.Location, Damaged: time.Now().UnixMicro()}
 	}
@@ -66,8 +63,8 @@ func (s *backupService) RecordCopy(ctx context.Context, r *pb.RecordCopyRequest)
 }
 
 // reviewFromWire returns as much of a copy's problems as the cluster's state can hold.
-func reviewFromWire(problems []*pb.StoreProblem, s *fsm.State) *command.CopyReview {
-	if len(problems) == 0 || s.Format < fsm.TakeOverFormat {
+func reviewFromWire(problems []*pb.StoreProblem) *command.CopyReview {
+	if len(problems) == 0 {
 		return nil
 	}
 	shorten := func(text string) string { return fmt.Sprintf("%.*s", maxProblemText, text) }

@@ -28,9 +28,7 @@ func identityOf(s *fsm.State) pageapi.Identity {
 	if b := s.Named.Number(s.Main); b != nil { // and so does each branch
 		id.Cluster += "/" + b.Name
 	}
-	if s.Format >= fsm.SourcesFormat {
-		id.Source, id.SourceUnused = s.SourceName(), !s.InUse() || s.Source.Removed > 0
-	}
+	id.Source, id.SourceUnused = s.SourceName(), !s.InUse() || s.Source.Removed > 0
 	return id
 }
 

@@ -69,9 +69,7 @@ func (l leases) Lease(ctx context.Context, lease pageapi.Lease, d time.Duration)
 	want := &command.Lease{
 		Branch: lease.Pos.Branch, LSN: lease.Pos.LSN, Seconds: uint32((d + time.Second - 1) / time.Second), Renew: lease.ID,
 		Holder: pg.Text(lease.Holder[:min(len(lease.Holder), maxHolder)]),
-	}
-	if c.State().AllKnow(fsm.LeaseFormat) { // others can't read it
-		want.Moment, want.Owner, want.ExpiresUS = lease.Moment, ownerOf(who), began.Add(d).UnixMicro()
+		Moment: lease.Moment, Owner: ownerOf(who), ExpiresUS: began.Add(d).UnixMicro(),
 	}
 	want.Kept = lease.Kept && c.State().Format >= fsm.SenderFormat
 	id, err := cluster.ProposeFor[uint64](ctx, c, want)

@@ -33,9 +33,6 @@ func (n *Services) checkLimit(ctx context.Context, who pki.Identity) error {
 		return adminError(err)
 	}
 	state := n.cluster.State()
-	if !state.AllKnow(fsm.SourcesFormat) { // they could not even read the command
-		return status.Error(codes.FailedPrecondition, fsm.NoLimitsYet)
-	}
 	for _, name := range who.Sources {
 		if err := command.CheckSourceName(name); err != nil {
 			return status.Error(codes.InvalidArgument, err.Error())

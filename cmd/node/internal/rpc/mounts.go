@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"slices"
-	"strings"
 	"time"
 
 	"everpage/cluster/command"
@@ -55,7 +54,6 @@ func (a *admin) recordReport(ctx context.Context, c *command.PutMount, last *pb.
 	if err != nil {
 		return false, err
 	}
-	fitFormat(&c.Mount, s.Format)
 	_, err = a.n.cluster.Propose(ctx, c)
 	return unconfirmed, leaseError(err)
 }
@@ -66,14 +64,6 @@ func needsAdmission(s *fsm.State, c *command.PutMount) bool {
 		return c.KeepsLimit && !l.Mount.KeepsLimit
 	}
 	return !fsm.HandedOver(s, c.Mount, c.At.Branch)
-}
-
-// fitFormat removes from a report what the nodes of a cluster at a format may be unable to read.
-func fitFormat(m *command.Mount, format uint32) {
-	if format < fsm.TakeOverFormat {
-		m.Problem = cmp.Or(m.Problem, m.Mismatch)
-		m.MountEviction = command.MountEviction{}
-	}
 }
 
 // mountFromWire validates a report. lineage resolves the number 0.
@@ -110,37 +100,15 @@ func (a *admin) admitMount(ctx context.Context, c *command.PutMount) error {
 		return leaseError(err)
 	}
 	s := a.n.cluster.State()
-	if err := checkKnowMounts(s.Whole().Nodes); err != nil {
-		return err
-	}
 	if _, err := a.n.pages.Position(ctx, pageapi.Position{Branch: c.At.Branch, LSN: c.At.LSN}, resolveWait); err != nil {
 		return err
 	}
-	format := uint32(fsm.OperationsFormat)
 	if c.KeepsLimit {
 		if err := a.n.failover.CheckKeepsLimit(s, c.At.Branch); err != nil {
 			return pageapi.Errorf(pageapi.Invalid, "%v", err)
 		}
-		format = fsm.TakeOverFormat
 	}
-	if s.Format >= format {
-		return nil
-	}
-	_, err := a.n.cluster.Propose(ctx, &command.RaiseFormat{Format: format})
-	return leaseError(err)
-}
-
-func checkKnowMounts(nodes []fsm.Node) error {
-	var old []string
-	for _, n := range nodes {
-		if n.Format < fsm.OperationsFormat {
-			old = append(old, n.Name)
-		}
-	}
-	if len(old) == 0 {
-		return nil
-	}
-	return pageapi.Errorf(pageapi.Invalid, "a mount requires release 0.5 or later on all nodes; upgrade %s", strings.Join(old, ", "))
+	return nil
 }
 
 // ReleaseMount implements pb.AdminServiceServer.

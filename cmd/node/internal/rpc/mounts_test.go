@@ -1,11 +1,8 @@
 package rpc
 
 import (
-	"encoding/json"
-	"strings"
 	"testing"
 
-	"everpage/cluster/command"
 	"everpage/cluster/fsm"
 	"everpage/cmd/node/internal/failover"
 	"everpage/pageapi"
@@ -22,23 +19,6 @@ func TestInvalidMountReports(t *testing.T) {
 		if _, err := mountFromWire(req, func(uint32) uint32 { return 1 }); pageapi.CodeOf(err) != pageapi.Invalid {
 			t.Errorf("%v: %v", req, err)
 		}
-	}
-}
-
-func TestOlderNodePreventsMounts(t *testing.T) {
-	err := checkKnowMounts([]fsm.Node{{Name: "a", Format: fsm.OperationsFormat}, {Name: "b", Format: fsm.OperationsFormat - 1}})
-	if err == nil || !strings.HasSuffix(err.Error(), "upgrade b") {
-		t.Errorf("got %v", err)
-	}
-}
-
-func TestOlderFormatGetsNoNewFields(t *testing.T) {
-	report := &pb.MountReport{KeepsLimit: true, Timeline: 2, ShutdownLsn: 9, Mismatch: "1 page", Usage: &pb.MountUsage{Reads: 1}}
-	m := command.Mount{MountEviction: evictionFromWire(report)}
-	fitFormat(&m, fsm.BackupFormat)
-	got, err := json.Marshal(m)
-	if err != nil || string(got) != `{"ID":"","Role":"","Problem":"1 page","ReportedUS":0}` {
-		t.Errorf("got %s, %v", got, err)
 	}
 }
 

@@ -19,10 +19,6 @@ import (
 	"everpage/wal/retry"
 )
 
-// errNoPoints keeps commands out of the log that a node could not read after a downgrade.
-var errNoPoints = status.Errorf(codes.FailedPrecondition,
-	"kept points and kept WAL require cluster format %d, which the cluster takes after all nodes have run this release for 24 hours", fsm.PointsFormat)
-
 // positionCodes are the codes of the reasons for which a position cannot be read.
 var positionCodes = map[pageapi.Code]codes.Code{
 	pageapi.NotFound: codes.NotFound, pageapi.OutOfWindow: codes.OutOfRange, pageapi.Unavailable: codes.Unavailable, pageapi.Corrupt: codes.DataLoss,
@@ -91,15 +87,12 @@ func (s *backupService) AddPoint(ctx context.Context, r *pb.AddPointRequest) (*p
 	if err := command.CheckPointName(r.Name); err != nil {
 		return nil, status.Error(codes.InvalidArgument, err.Error())
 	}
-	if leader := s.recorder(); leader != nil && s.n.cluster.State().Format >= fsm.PointsFormat {
+	if leader := s.recorder(); leader != nil {
 		return leader.AddPoint(ctx, r)
 	}
 	st, err := s.agreed(ctx)
 	if err != nil {
 		return nil, err
-	}
-	if st.Format < fsm.PointsFormat {
-		return nil, errNoPoints
 	}
 	at, err := s.n.pages.Position(ctx, pageapi.Position{Branch: r.Branch, LSN: pg.LSN(r.Lsn)}, resolveWait)
 	if oldest := s.n.store.Oldest(at.Branch); err == nil && at.LSN < oldest && !st.IsPoint(at.Branch, at.LSN) {

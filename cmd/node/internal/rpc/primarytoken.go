@@ -55,9 +55,6 @@ func (n *Services) addEmptySource(ctx context.Context, name string) error {
 	if err := n.cluster.ReadBarrier(ctx); err != nil {
 		return adminError(err)
 	}
-	if !n.cluster.State().AllKnow(fsm.PrimaryFormat) {
-		return adminError(n.cluster.State().CheckPrimaryFormat())
-	}
 	if _, exists := n.cluster.State().FindSource(name); exists {
 		return nil
 	}

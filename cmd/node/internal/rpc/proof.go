@@ -19,9 +19,6 @@ const maxFailure = 2000
 
 // ReportProof implements pb.AdminServiceServer.
 func (a *admin) ReportProof(ctx context.Context, r *pb.ReportProofRequest) (*pb.ReportProofResponse, error) {
-	if !a.n.cluster.State().AllKnow(fsm.SecureFormat) { // older releases can't read it
-		return nil, status.Error(codes.FailedPrecondition, `cannot record the result of "everpage prove" until all nodes run a release that supports it`)
-	}
 	p := r.Proof
 	if p == nil || p.BeganUs <= 0 || p.Lsn == 0 || !(p.Seconds >= 0 && p.Seconds < 1e9) {
 		return nil, status.Error(codes.InvalidArgument, "invalid proof: the start time, duration and LSN are required")

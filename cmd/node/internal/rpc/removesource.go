@@ -25,8 +25,6 @@ func (a *admin) RemoveSource(ctx context.Context, req *pb.RemoveSourceRequest) (
 	switch {
 	case !ok || !s.InUse():
 		return nil, status.Errorf(codes.NotFound, `source %q does not exist; run "everpage source list" to see the sources`, req.Name)
-	case !whole.AllKnow(fsm.SourcesFormat): // an older release must not find the command in the log
-		return nil, status.Error(codes.FailedPrecondition, "cannot remove a source until all nodes run a release that supports it")
 	case source.Purging():
 		return nil, status.Errorf(codes.FailedPrecondition, "source %q was removed more than a day ago, and its data is being deleted", req.Name)
 	}
@@ -47,7 +45,7 @@ func (a *admin) RemoveSource(ctx context.Context, req *pb.RemoveSourceRequest) (
 	if req.DryRun {
 		return resp, nil
 	}
-	if _, err := a.n.cluster.Source(source.ID).Propose(ctx, &command.RemoveSource{Undo: req.Undo, Force: fsm.Forced(whole, req.Force)}); err != nil {
+	if _, err := a.n.cluster.Source(source.ID).Propose(ctx, &command.RemoveSource{Undo: req.Undo, Force: req.Force}); err != nil {
 		return nil, adminError(err)
 	}
 	if n := a.n.opt.Server.hosted.get(source.ID).services; n != nil {

@@ -24,10 +24,7 @@ func (s *backupService) SetRetention(ctx context.Context, r *pb.SetRetentionRequ
 	if err := s.changeKeep(c, r); err != nil {
 		return nil, err
 	}
-	if (c.SameWindow || c.Changes != 0) && s.n.cluster.State().Format < fsm.PointsFormat {
-		return nil, errNoPoints
-	}
-	if leader := s.recorder(); leader != nil && s.n.cluster.State().Format >= fsm.PointsFormat { // an older leader would not wait
+	if leader := s.recorder(); leader != nil {
 		if resp, err := leader.SetRetention(ctx, r); status.Code(err) != codes.Unavailable { // else Propose awaits the next leader
 			return resp, err
 		}
@@ -37,9 +34,7 @@ func (s *backupService) SetRetention(ctx context.Context, r *pb.SetRetentionRequ
 	}
 	st := s.n.cluster.State()
 	resp := &pb.SetRetentionResponse{Retention: st.Kept().String(), Seconds: uint64(st.Retention / time.Second), WalBytes: st.RetentionBytes, Keep: keepToWire(st)}
-	if st.Format >= fsm.PointsFormat {
-		resp.Warning = s.awaitRecorded(ctx, nil)
-	}
+	resp.Warning = s.awaitRecorded(ctx, nil)
 	for _, t := range s.n.retention.Targets(ctx, st, s.n.retention.Silence) {
 		if t.Branch == st.Main {
 			resp.HorizonLsn = uint64(max(t.LSN, s.n.store.Oldest(t.Branch)))
@@ -75,9 +70,6 @@ func (s *backupService) changeKeep(c *command.SetRetention, r *pb.SetRetentionRe
 }
 
 func keepToWire(s *fsm.State) *pb.KeepPolicy {
-	if s.Format < fsm.PointsFormat {
-		return nil
-	}
 	return &pb.KeepPolicy{Daily: uint32(s.Keep.Daily), Monthly: uint32(s.Keep.Monthly), TimeZone: s.Keep.Zone, WalSeconds: uint64(s.Keep.WAL / time.Second)}
 }
 

@@ -210,29 +210,13 @@ func (a *admin) RevokeCertificate(ctx context.Context, r *pb.RevokeCertificateRe
 		return nil, adminError(err)
 	}
 	c, state := &command.RevokeCertificate{Serial: r.Serial, Name: r.Name}, a.n.cluster.State()
-	var stillOpen error // it must not prevent the revocation
 	if slices.ContainsFunc(state.Security.Certificates, func(x command.Certificate) bool {
-		return x.Quota > 0 && (x.Serial == r.Serial || x.Name == r.Name) && (state.Format >= fsm.RestoreFormat || hasBranches(state, x.Name))
+		return x.Quota > 0 && (x.Serial == r.Serial || x.Name == r.Name)
 	}) {
-		if stillOpen = newBranchService(a.n).RequireRestoreFormat(ctx, "close its branches"); stillOpen == nil {
-			c.CloseAt = time.Now().Unix()
-		}
+		c.CloseAt = time.Now().Unix()
 	}
-	if _, err := a.n.cluster.Propose(ctx, c); err != nil || stillOpen == nil {
-		return &pb.RevokeCertificateResponse{}, adminError(err)
-	}
-	return nil, status.Errorf(codes.FailedPrecondition, `the certificate is revoked, but its branches are open; remove them with "everpage branch rm": %s`,
-		status.Convert(stillOpen).Message())
-}
-
-// hasBranches reports whether a developer owns a branch of any source.
-func hasBranches(state *fsm.State, developer string) bool {
-	for _, view := range state.Views() {
-		if slices.ContainsFunc(view.Named, func(b *command.NamedBranch) bool { return b.Restricted && b.Owner == developer }) {
-			return true
-		}
-	}
-	return false
+	_, err := a.n.cluster.Propose(ctx, c)
+	return &pb.RevokeCertificateResponse{}, adminError(err)
 }
 
 // RotateSecrets implements pb.AdminServiceServer. In a cluster without certificates it makes the first.

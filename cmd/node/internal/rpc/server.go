@@ -4,9 +4,12 @@ import (
 	"context"
 	"log/slog"
 	"net"
+	"slices"
 	"time"
 
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 
 	"everpage/cluster"
 	"everpage/cluster/link"
@@ -56,11 +59,30 @@ func (s *Server) Serve(ctx context.Context, listeners []net.Listener) error {
 	home := s.hosted.get("").services
 	s.forwarding = home.peers.Separate()
 	defer s.forwarding.Close()
-	options := pageapi.ServerOptionsWith(ctx, home.pageServer.WithSources(s.routePages).WithWAL(s.acceptWAL), s.clients, s.door, s.audit)
+	options := pageapi.ServerOptions(ctx, home.pageServer.WithSources(s.routePages).WithWAL(s.acceptWAL), s.clients, s.door, s.audit)
 	g := grpc.NewServer(append(options, grpc.ChainUnaryInterceptor(s.routeUnary), grpc.ChainStreamInterceptor(s.routeStream))...)
 	for _, service := range services {
 		g.RegisterService(service.desc, service.of(home))
 	}
+	return serve(ctx, g, listeners)
+}
+
+// ServeMembership is like Serve, but needs no Services, and answers only the calls by which nodes change the cluster's state.
+func (s *Server) ServeMembership(ctx context.Context, listeners []net.Listener) error {
+	refuseOthers := grpc.UnknownServiceHandler(func(any, grpc.ServerStream) error {
+		return status.Error(codes.Unavailable, "the node waits until all members run release 0.8 or later")
+	})
+	g := grpc.NewServer(append(pageapi.ServerOptions(ctx, nil, s.clients, s.door, s.audit), refuseOthers)...)
+	membership := pb.NodeService_ServiceDesc
+	membership.Streams = nil
+	membership.Methods = slices.DeleteFunc(slices.Clone(membership.Methods), func(m grpc.MethodDesc) bool {
+		return m.MethodName != "Join" && m.MethodName != "Propose"
+	})
+	g.RegisterService(&membership, &nodeService{n: &Services{cluster: s.cluster}})
+	return serve(ctx, g, listeners)
+}
+
+func serve(ctx context.Context, g *grpc.Server, listeners []net.Listener) error {
 	served := make(chan error, len(listeners))
 	for _, l := range listeners {
 		go func() { served <- g.Serve(l) }()

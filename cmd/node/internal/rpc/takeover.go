@@ -90,7 +90,7 @@ func (a *admin) GiveBack(ctx context.Context, req *pb.GiveBackRequest) (*pb.Take
 		return nil, adminError(err)
 	}
 	s := a.n.cluster.State()
-	mayExist := fsm.StandingOf(s, req.Id) != fsm.DirectoryUnknown || (req.MayBeUnknown && s.AllKnow(fsm.TakeOverFormat))
+	mayExist := fsm.StandingOf(s, req.Id) != fsm.DirectoryUnknown || req.MayBeUnknown
 	if !datadir.TakeOverID.MatchString(req.Id) || !mayExist {
 		return nil, status.Errorf(codes.NotFound, `take-over %.40q does not exist; "everpage status" shows a pending one`, req.Id)
 	}

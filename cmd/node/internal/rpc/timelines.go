@@ -5,7 +5,6 @@ import (
 
 	"everpage/cluster"
 	"everpage/cluster/command"
-	"everpage/cluster/fsm"
 	"everpage/cmd/node/internal/follow"
 	"everpage/pageapi/datadir"
 	pb "everpage/pageapi/pagepb/everpage/v1"
@@ -21,10 +20,8 @@ func (a *admin) ReserveTimeline(ctx context.Context, req *pb.ReserveTimelineRequ
 	if belowHorizon {
 		c.Seconds = 0
 	}
-	if s.Format >= fsm.TakeOverFormat {
-		c.Purpose = datadir.ParsePurpose(req.Purpose).String()
-	}
-	c.Reclaim = s.WantsReclaim(c.Seconds != 0)
+	c.Purpose = datadir.ParsePurpose(req.Purpose).String()
+	c.Reclaim = true
 	tli, err := cluster.ProposeFor[pg.TimelineID](ctx, a.n.cluster, c)
 	if err != nil {
 		return nil, adminError(err)

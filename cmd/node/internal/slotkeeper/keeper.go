@@ -46,7 +46,7 @@ type Keeper struct {
 
 	mu struct {
 		sync.Mutex
-		// unsaved is what the cluster could not record yet, for lack of a quorum or of fsm.SlotsFormat.
+		// unsaved is what the cluster could not record yet, for lack of a quorum.
 		unsaved fsm.SlotRecords
 		refused []string
 	}
@@ -157,9 +157,6 @@ func (k *Keeper) removeUnsaved(server command.SlotServer, slots []string) {
 
 // save moves the unsaved records into the cluster's state, as far as that is possible now.
 func (k *Keeper) save(ctx context.Context) {
-	if k.Cluster.State().Format < fsm.SlotsFormat {
-		return
-	}
 	for _, r := range k.unsaved() {
 		ctx, cancel := context.WithTimeout(ctx, recordTimeout)
 		if _, err := k.Cluster.Propose(ctx, &command.RecordSlots{ServerSlots: r}); err == nil {
@@ -253,11 +250,6 @@ func (k *Keeper) Run(ctx context.Context) {
 	for retry.Sleep(ctx, retry.UntilTick(time.Second)) == nil {
 		k.save(ctx)
 		if !k.Cluster.IsLeader() {
-			if s := k.Cluster.State(); s.Format < fsm.SlotsFormat && s.Follow.Conninfo == "" {
-				for _, r := range k.unsaved() { // detaching has listed these in s.Left, and this node would not see them go
-					k.removeUnsaved(r.SlotServer, r.Slots)
-				}
-			}
 			visits = k.visitDue(ctx, nil, nil)
 			continue
 		}

@@ -208,7 +208,7 @@ func (k *Keeper) release(ctx context.Context, l *Leftover, slots []string) (err 
 				return err
 			}
 		}
-	} else if len(slots) > 0 && k.Cluster.State().Format >= fsm.SlotsFormat {
+	} else if len(slots) > 0 {
 		_, err = k.Cluster.Propose(ctx, &command.ReleaseSlots{SlotServer: l.SlotServer, Slots: slots})
 	}
 	return err

@@ -9,13 +9,10 @@ import (
 	"everpage/wal/pg"
 )
 
-// This file asks nodes for their progress, and reads the answers. It needs nothing that release 0.5 does not send.
+// This file asks nodes for their progress, and reads the answers.
 
 // Connecting is the state that a node reports from the moment it has a primary until it streams or fails.
 const Connecting = "connecting"
-
-// FedFrom begins the message of a node that takes its WAL from another.
-const FedFrom = pb.FedFrom
 
 // Reports holds the progress of the nodes that have answered, by ID. Each covers all lineages.
 type Reports map[string]*pb.NodeProgress
@@ -68,7 +65,7 @@ func (h Holder) with(report *pb.NodeProgress, lineage uint32) Holder {
 		return h
 	}
 	h.State = Absent
-	h.Fed = report.FeederAddress() != ""
+	h.Fed = report.GetFeeder() != ""
 	h.MayRestore = report.MayRestoreWal
 	for _, b := range report.Branches {
 		if b.Branch != lineage {

@@ -255,9 +255,6 @@ func (w *Writer) Write(r Row) error {
 	return w.format.row(Row{Table: w.decoded, Kind: r.Kind, Old: w.old, New: w.new, Replaced: r.Replaced})
 }
 
-// Totals returns the counts so far, in the order in which the tables appeared.
-func (w *Writer) Totals() []Total { return w.totals }
-
 // Finish completes the output. If a table is unreadable, the output says so and Finish returns an error.
 func (w *Writer) Finish(s Summary) error {
 	s.Notes = append(s.Notes[:len(s.Notes):len(s.Notes)], w.decoder.Notes()...)

@@ -81,11 +81,11 @@ func examine(ctx context.Context, conninfo string, configuration map[string][]by
 		return err
 	}
 	defer conn.Close()
-	first, err := stream.ReadFiles(ctx, conn, configuration)
+	first, err := stream.ReadFiles(ctx, conn, configuration, nil)
 	if err != nil {
 		return err
 	}
-	if _, err := stream.ReadFiles(ctx, conn, first.Files); err != nil { // it also asks for the files that it has added
+	if _, err := stream.ReadFiles(ctx, conn, first.Files, nil); err != nil { // it also asks for the files that it has added
 		return err
 	}
 	if _, err := stream.ReadRecovery(ctx, conn); err != nil {

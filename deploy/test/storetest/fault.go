@@ -1,10 +1,12 @@
-package store
+package storetest
 
 import (
 	"context"
 	"errors"
 	"io"
 	"time"
+
+	"everpage/backup/store"
 )
 
 // Fault describes the failure to inject into one call. The zero value injects none.
@@ -16,10 +18,10 @@ type Fault struct {
 	Flip     bool  // flip one bit of the body that is read
 }
 
-// Faulty wraps a Store and injects faults, for tests and drills. Decide runs before every call; calls are numbered from
+// Faulty wraps a Store and injects faults. Decide runs before every call; calls are numbered from
 // 0.
 type Faulty struct {
-	Store
+	store.Store
 	Decide func(op, name string) Fault
 }
 
@@ -34,14 +36,14 @@ func (f *Faulty) before(ctx context.Context, op, name string) (Fault, error) {
 		select {
 		case <-t.C:
 		case <-ctx.Done():
-			return fault, &Error{Op: op, Name: name, Err: ctx.Err()}
+			return fault, &store.Error{Op: op, Name: name, Err: ctx.Err()}
 		}
 	}
 	return fault, fault.Err
 }
 
 // Put implements Store.
-func (f *Faulty) Put(ctx context.Context, name string, body Body) error {
+func (f *Faulty) Put(ctx context.Context, name string, body store.Body) error {
 	fault, err := f.before(ctx, "put", name)
 	if err != nil {
 		return err
@@ -86,7 +88,7 @@ type faultyBody struct {
 func (b *faultyBody) Read(p []byte) (int, error) {
 	if len(b.rest) == 0 {
 		if b.short {
-			return 0, &Error{Op: "get", Name: b.name, Kind: ErrTruncated, Err: ErrInjected}
+			return 0, &store.Error{Op: "get", Name: b.name, Kind: store.ErrTruncated, Err: ErrInjected}
 		}
 		return 0, io.EOF
 	}
@@ -98,10 +100,10 @@ func (b *faultyBody) Read(p []byte) (int, error) {
 func (b *faultyBody) Close() error { return nil }
 
 // Stat implements Store.
-func (f *Faulty) Stat(ctx context.Context, name string) (Info, error) {
+func (f *Faulty) Stat(ctx context.Context, name string) (store.Info, error) {
 	fault, err := f.before(ctx, "stat", name)
 	if err != nil {
-		return Info{}, err
+		return store.Info{}, err
 	}
 	i, err := f.Store.Stat(ctx, name)
 	return i, errors.Join(err, fault.After)
@@ -120,7 +122,7 @@ func (f *Faulty) Delete(ctx context.Context, name string) error {
 }
 
 // List implements Store.
-func (f *Faulty) List(ctx context.Context, prefix string, fn func(Info) error) error {
+func (f *Faulty) List(ctx context.Context, prefix string, fn func(store.Info) error) error {
 	fault, err := f.before(ctx, "list", prefix)
 	if err != nil {
 		return err

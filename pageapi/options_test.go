@@ -1,0 +1,23 @@
+package pageapi
+
+import (
+	"context"
+	"net"
+
+	"google.golang.org/grpc"
+
+	"everpage/cluster/pki"
+	"everpage/pageapi/quota"
+)
+
+// open lets everybody in.
+type open struct{}
+
+func (open) Admit(raw net.Conn) (net.Conn, pki.Identity, error) {
+	return raw, pki.Known(pki.Owner, raw.RemoteAddr().String()), nil
+}
+
+// OpenOptions are those of a server without certificates. pages may be nil.
+func OpenOptions(ctx context.Context, pages *Server) []grpc.ServerOption {
+	return ServerOptions(ctx, pages, quota.New(DefaultLimits()), open{}, func(pki.Identity, net.Addr, string, error) {})
+}
