@@ -237,7 +237,8 @@ func RefuseMounted(leases []Lease, affected func(Lease) bool) error {
 	if len(names) == 0 {
 		return nil
 	}
-	return refuse("this would remove pages that these mounts have not fetched: %s; add --abandon-mounts if their data may be lost", someOf(names))
+	return refuse("this would remove pages that these mounts or clones have not fetched: %s; "+
+		"remove them or let them fetch all pages, or add --abandon-mounts if their data may be lost", someOf(names))
 }
 
 // RefuseDetach returns an error that names the mounts that can keep their limit only while the primary is followed.

@@ -426,7 +426,9 @@ func hydrated(ctx context.Context, g *globals, s *clone.Client, name string) (cl
 		case i < 0:
 			return clone.State{}, &clone.NotFoundError{Name: name}
 		case list[i].Complete:
-			return list[i], nil
+			return s.Hydrate(ctx, name) // now that returns once the lease has ended
+		case list[i].State == clone.Lost:
+			return clone.State{}, fmt.Errorf("could not fetch all pages of clone %q: %s", name, list[i].Problem)
 		case list[i].State != clone.Running && list[i].State != clone.Starting:
 			return clone.State{}, fmt.Errorf("could not fetch all pages: clone %q is in state %q; run \"everpage clone start %s\" to resume", name, list[i].State, name)
 		case list[i].Stalled && time.Since(began) > retried:

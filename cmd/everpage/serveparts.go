@@ -131,7 +131,7 @@ func (p *partFlags) divide(parts []part, isRoot bool) (own, delegated []part, er
 	return own, delegated, nil
 }
 
-// runWithNode runs a node and its parts. They end together.
+// runWithNode runs a node and its parts. At a shutdown the parts end first, since the servers of branches need the node for that.
 func (p *partFlags) runWithNode(ctx context.Context, g *globals, c node.Config) error {
 	own, delegated, err := p.divide(p.parts(c.Logger), os.Geteuid() == 0)
 	if err != nil {
@@ -144,9 +144,22 @@ func (p *partFlags) runWithNode(ctx context.Context, g *globals, c node.Config) 
 	if err := requestUnits(p.delegateTo, delegated); err != nil {
 		return err
 	}
-	return node.Run(ctx, c, func(ctx context.Context, n node.Running) error {
+	var partsRunning sync.Mutex
+	nodeCtx, stopNode := context.WithCancel(context.WithoutCancel(ctx))
+	defer stopNode()
+	defer context.AfterFunc(ctx, func() {
+		partsRunning.Lock()
+		defer partsRunning.Unlock()
+		stopNode()
+	})()
+	return node.Run(nodeCtx, c, func(running context.Context, n node.Running) error {
+		partsRunning.Lock()
+		defer partsRunning.Unlock()
+		running, stopParts := context.WithCancel(running)
+		defer stopParts()
+		defer context.AfterFunc(ctx, stopParts)()
 		p.endpoint.node = &n
-		all, ctx := errgroup.WithContext(ctx)
+		all, ctx := errgroup.WithContext(running)
 		all.Go(func() error { return tellSystemd(ctx, n) })
 		for _, one := range own {
 			all.Go(func() error { return one.run(ctx, local) })

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -206,10 +207,10 @@ func (s *sqlFlags) serve(ctx context.Context, g *globals, address string) error 
 	if host.Address, err = advertisedAddress(host.Address, listener.Addr()); err != nil {
 		return errors.Join(err, listener.Close())
 	}
-	defer host.Close()
 	log.Info("clients can ask the past", "listen", listener.Addr())
 	issued := s.issuedCertificate(g, log, listener.Addr(), address, host.Address)
-	return sqlproxy.Serve(ctx, listener, sqlproxy.Config{Backend: cluster, Log: log, TLS: s.endpointTLS(ctx, given, issued), RequireTLS: s.requireTLS})
+	err = sqlproxy.Serve(ctx, listener, sqlproxy.Config{Backend: cluster, Log: log, TLS: s.endpointTLS(ctx, given, issued), RequireTLS: s.requireTLS})
+	return cmp.Or(host.Close(), err)
 }
 
 // advertisedAddress is where other endpoints reach one that listens at an address.

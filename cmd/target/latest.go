@@ -58,7 +58,7 @@ func (r *Resolver) checkLag(p Point) error {
 	if !r.RefuseLag || !p.AtEnd || r.latest == nil || !r.latest.Lagging || p.Branch != r.latest.Branch {
 		return nil
 	}
-	return pageapi.Errorf(pageapi.Unavailable, "%s; try again with a longer --timeout, or do without those commits with --lsn %s", r.Staleness(), p.LSN)
+	return pageapi.Errorf(pageapi.Unavailable, "%s; try again with a longer --timeout, or do without those commits by the target --lsn %s", r.Staleness(), p.LSN)
 }
 
 // ErrUnknownTime marks the refusal of a time up to which the history is not known to be complete.

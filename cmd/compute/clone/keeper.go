@@ -248,6 +248,10 @@ func (k *keeper) handle(ctx context.Context, r request) error {
 		if err := k.change(func(c *Clone) { c.Hydrate = true }); err != nil {
 			return err
 		}
+		if k.clone.complete(k.home) {
+			k.keepLease(ctx) // which ends it
+			return nil
+		}
 		if !k.Mount.alive() {
 			return fmt.Errorf(`clone %q is not running: run "everpage clone start %s" first`, k.name, k.name)
 		}
@@ -262,6 +266,9 @@ func (k *keeper) handle(ctx context.Context, r request) error {
 		}
 		k.renew = time.Time{} // the nodes learn from the lease that the clone is kept
 		k.keepLease(ctx)
+		if pages, lease := k.source.errs(); k.clone.Lease.ID != 0 && (isLost(pages) || lease != nil) {
+			return fmt.Errorf("clone %q is kept, but the nodes do not retain its pages: %w", k.name, cmp.Or(lease, pages))
+		}
 		return nil
 	}
 	return fmt.Errorf("unrecognized request %q", r.verb)

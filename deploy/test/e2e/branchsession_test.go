@@ -167,6 +167,22 @@ func TestKeptCloneHoldsItsBranch_Slow(t *testing.T) {
 	for _, command := range []string{"reset", "rm"} {
 		refused(t, n, 1, []string{"clone mine", "--abandon-mounts"}, "branch", command, "dev")
 	}
-	n.Must(t, "clone", "rm", "mine", "--clones", d.home.Dir)
+	n.Must(t, "clone", "hydrate", "mine", "--clones", d.home.Dir)
 	d.branch(n, "reset", "dev")
+}
+
+func TestEndpointEndsBeforeItsNode_Slow(t *testing.T) {
+	t.Parallel()
+	endpoint := fmt.Sprint("127.0.0.1:", freePort(t))
+	n := newNode(t, "--sql", endpoint, "--clones", newCloneHome(t, newNode(t)).Dir)
+	shopPrimary(t, n)
+	dev := strings.TrimSpace(n.Must(t, "branch", "create", "dev", "--endpoint", endpoint))
+	mustQuery(t, dev, "create unlogged table staged as select 1")
+	mustQuery(t, dev, "set synchronous_commit = off; create table late as select 2")
+	noError(t, n.Stop())
+	noError(t, n.StartAgain(t.Context()))
+	eventually(t, "the branch has all rows", func() (bool, string) {
+		got, err := pgtest.Query(t.Context(), dev, "select (table staged) + (table late)")
+		return got == "3", fmt.Sprint(got, err)
+	})
 }

@@ -7,7 +7,9 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"math/rand/v2"
+	"slices"
 	"sync"
 	"time"
 
@@ -244,14 +246,22 @@ func (h *Host) release(s *server) {
 	s.users, s.used = s.users-1, time.Now()
 }
 
-// Close puts all branches to sleep. No call of Wake may be under way or follow.
-func (h *Host) Close() {
+// Close puts all branches to sleep, and reports those that have lost something. No call of Wake may be under way or follow.
+func (h *Host) Close() error {
 	h.mu.Lock()
-	for _, s := range h.servers {
+	servers := slices.Collect(maps.Values(h.servers))
+	for _, s := range servers {
 		s.stop(errClosing)
 	}
 	h.mu.Unlock()
 	h.running.Wait()
+	var errs []error
+	for _, s := range servers {
+		if s.loss != nil { // it is not wrapped, so that it cannot pass for a cancellation
+			errs = append(errs, fmt.Errorf("branch %q has lost its unlogged rows and its settings of ALTER SYSTEM: %v", s.granted.Branch.Name, s.loss))
+		}
+	}
+	return errors.Join(errs...)
 }
 
 // Socket is the path of the server's Unix socket, which trusts whoever reaches it.

@@ -66,6 +66,7 @@ type server struct {
 	serverLog *os.File
 
 	alteredSettings string // at the start; is set before ready
+	loss            error  // why it has left no remains; is set before asleep
 
 	asking  sync.Mutex     // guards control
 	control *pgconn.PgConn // a replication connection, which is in no database's way
@@ -131,9 +132,7 @@ func (s *server) run(forget func()) {
 		endEpoch()
 	case why == errClosing && s.mayHaveUnloggedState(context.Background()):
 		s.briefly(freeSpaceWarning, s.saveFreeSpace)
-		if err := s.leaveRemains(); err != nil {
-			s.log.Error("could not keep the branch's unlogged rows and settings", "error", err)
-		}
+		s.loss = s.leaveRemains()
 		endEpoch()
 	default:
 		s.briefly(flushWarning, s.flush)

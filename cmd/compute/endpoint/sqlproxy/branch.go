@@ -135,7 +135,7 @@ func (s *BranchServer) warnings(ctx context.Context, database string) (list []pg
 
 var unloggedWarning = pgproto3.NoticeResponse{
 	Severity: "WARNING", SeverityUnlocalized: "WARNING", Code: "01000",
-	Message: "unlogged tables are empty, because the branch has a new server",
+	Message: "unlogged tables have started empty on the branch's new server",
 	Hint:    "To keep the rows of a table, use ALTER TABLE ... SET LOGGED.",
 }
 
