@@ -6,6 +6,7 @@ import (
 	"math"
 	"time"
 
+	"everpage/cluster/mountmode"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal/pg"
 	"everpage/wal/retry"
@@ -30,7 +31,7 @@ type Mount struct {
 	// Pos is where its remote pages are. Its LSN never decreases. Below the horizon, it must already be pinned.
 	Pos Position
 	// Next, if not zero, is a later position that it is about to move to. It need not be readable yet, and stays pinned
-	// until Pos moves or another Next is reported. With KeepsLimit, one that is stored gives way to no earlier one.
+	// until Pos moves or another Next is reported. If it evicts as a primary, a stored one yields to no earlier one.
 	Next Position
 	// History also holds the history after Pos, until Pos has not moved for 24 hours in which WAL arrived.
 	History bool
@@ -40,15 +41,14 @@ type Mount struct {
 	UsedBytes, LimitBytes   int64  // of a mount with a size limit; else 0
 	Problem                 string // a lasting failure, with its remedy
 
-	// KeepsLimit says that it evicts pages even as a primary. Pos then moves only to what the object store has.
-	KeepsLimit bool
-	Timeline   pg.TimelineID // of its server's last checkpoint; 0: not known
-	Shutdown   pg.LSN        // where its shutdown checkpoint begins, while it is a primary that is shut down; else 0
-	Mismatch   string        // describes pages that differ from the nodes', which indicates a fault in redo
-	Usage      MountUsage    // of a mount with a size limit
+	Mode     mountmode.Mode
+	Timeline pg.TimelineID // of its server's last checkpoint; 0: not known
+	Shutdown pg.LSN        // where its shutdown checkpoint begins, while it is a primary that is shut down; else 0
+	Mismatch string        // describes pages that differ from the nodes', which indicates a fault in redo
+	Usage    MountUsage    // of a mount with a size limit
 
 	// Checkpoint, if not zero, makes the nodes check that they follow this directory, and not a copy of it that has the
-	// same ID. It requires KeepsLimit.
+	// same ID. It requires a Mode that evicts as a primary.
 	Checkpoint MountCheckpoint
 }
 
@@ -129,7 +129,7 @@ func (c *Client) SendMountReport(ctx context.Context, m Mount) (MountReceipt, er
 		Report: &pb.MountReport{
 			Role: string(m.Role), NextBranch: m.Next.Branch, NextLsn: uint64(m.Next.LSN), Problem: pg.Text(m.Problem),
 			RemoteBytes: m.RemoteBytes, TotalBytes: m.TotalBytes, UsedBytes: m.UsedBytes, LimitBytes: m.LimitBytes,
-			KeepsLimit: m.KeepsLimit, Timeline: m.Timeline, ShutdownLsn: uint64(m.Shutdown), Mismatch: pg.Text(m.Mismatch),
+			KeepsLimit: m.Mode.EvictsAsPrimary(), Timeline: m.Timeline, ShutdownLsn: uint64(m.Shutdown), Mismatch: pg.Text(m.Mismatch),
 			Usage: m.Usage.toWire(),
 		},
 	}
@@ -191,7 +191,7 @@ func (c *Client) AwaitMountStored(ctx context.Context, m Mount) error {
 	var failure error
 	for wait := false; ; wait = true {
 		req := &pb.CheckMountRequest{Id: m.ID, Lsn: uint64(m.Pos.LSN), Wait: wait}
-		if m.KeepsLimit {
+		if m.Mode.EvictsAsPrimary() {
 			req.NextLsn = uint64(m.Next.LSN)
 		}
 		resp, err := c.callForMount(ctx, m, func(ctx context.Context, admin pb.AdminServiceClient) (*pb.MountResponse, error) {

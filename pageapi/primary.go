@@ -21,8 +21,6 @@ const (
 )
 
 const (
-	// DisposableMount begins the ID of a mount that loses its lease once it is replaced.
-	DisposableMount = "primary-"
 	// SeedRole is the role with which the nodes take the base backup of a new database. It is dropped afterwards.
 	SeedRole = "everpage_seed"
 )

@@ -3,17 +3,18 @@ package pageapi
 import (
 	"context"
 
+	"everpage/cluster/mountmode"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal/pg"
 )
 
 // MountedPrimary describes the server of a mount to [Client.WatchMount].
 type MountedPrimary struct {
-	MountID    string // empty if the caller does not speak for the mount, and only asks
-	SystemID   uint64
-	Timeline   pg.TimelineID
-	KeepsLimit bool
-	Shutdown   pg.LSN // as in Mount
+	MountID  string // empty if the caller does not speak for the mount, and only asks
+	SystemID uint64
+	Timeline pg.TimelineID
+	Mode     mountmode.Mode
+	Shutdown pg.LSN // as in Mount
 }
 
 // MountStanding is what take-overs mean for a mounted primary.
@@ -32,7 +33,7 @@ func (c *Client) WatchMount(ctx context.Context, p MountedPrimary, known *MountS
 	if err != nil {
 		return MountStanding{}, err
 	}
-	req := &pb.WatchMountRequest{Id: p.MountID, SystemId: p.SystemID, Timeline: p.Timeline, KeepsLimit: p.KeepsLimit, ShutdownLsn: uint64(p.Shutdown)}
+	req := &pb.WatchMountRequest{Id: p.MountID, SystemId: p.SystemID, Timeline: p.Timeline, KeepsLimit: p.Mode.EvictsAsPrimary(), ShutdownLsn: uint64(p.Shutdown)}
 	if known != nil {
 		req.Known = &pb.MountStanding{TakeOver: known.TakeOver, Replaced: known.Replaced}
 	}

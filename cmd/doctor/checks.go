@@ -28,8 +28,7 @@ const (
 	clockOff      = 2 * time.Second
 )
 
-// tooManyConnections is PostgreSQL's error code, which nodes of all releases pass on in the message of a check.
-const tooManyConnections = "SQLSTATE 53300"
+const tooManyConnections = "53300"
 
 // primary tells whether WAL comes in, and what of the primary's settings is wrong.
 func primary(r *Report) (list []Fault) {
@@ -60,7 +59,7 @@ func primary(r *Report) (list []Fault) {
 		}
 		// That few walsenders and slots are free says something before attach only: the nodes use them now.
 		occupied := c.Name == "max_wal_senders" || c.Name == "max_replication_slots" ||
-			(f.GetState() == "streaming" && strings.Contains(c.Message, tooManyConnections))
+			(f.GetState() == "streaming" && c.Sqlstate == tooManyConnections)
 		if c.Level == "error" && !occupied {
 			cure := strings.ReplaceAll(c.Remedy, "\n", " ")
 			if c.Name == stream.NeedHBA {

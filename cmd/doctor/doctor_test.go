@@ -1,16 +1,13 @@
 package doctor
 
 import (
-	"errors"
 	"strings"
 	"testing"
 	"time"
 
-	"github.com/jackc/pgx/v5/pgconn"
 	"google.golang.org/protobuf/proto"
 
 	pb "everpage/pageapi/pagepb/everpage/v1"
-	"everpage/wal/stream"
 )
 
 var now = time.Date(2026, 3, 1, 12, 0, 0, 0, time.UTC)
@@ -241,9 +238,7 @@ func TestNeitherFaultNorOK(t *testing.T) {
 		}, ""},
 		{"large disk", func(r *Report) { r.Status.Nodes[0].Health.DiskBytes, r.Status.Nodes[0].DiskFreeBytes = 20<<40, 1<<40 }, ""},
 		{"all walsenders are ours", func(r *Report) {
-			r.Primary = append(r.Primary, &pb.Preflight{Name: "replication connection", Level: "error", Message: (&stream.ConnectError{
-				Kind: errors.New("any wording"), Err: &pgconn.PgError{Code: "53300"},
-			}).Error()})
+			r.Primary = append(r.Primary, &pb.Preflight{Name: "replication connection", Level: "error", Sqlstate: "53300"})
 		}, ""},
 	} {
 		r := healthy()

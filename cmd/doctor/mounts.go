@@ -148,7 +148,7 @@ func refusedMounts(r *Report) (list []Fault) {
 // has those of its primary. The server of "everpage primary" never recovers, but its standbys do.
 func tornPageFaults(r *Report) (list []Fault) {
 	isOff := func(c *pb.Preflight) bool {
-		return (c.Name == "full_page_writes" || c.Name == stream.NeedPageImages) && strings.HasPrefix(c.Message, "off")
+		return (c.Name == "full_page_writes" || c.Name == stream.NeedPageImages) && c.Value == "off"
 	}
 	if !slices.ContainsFunc(r.Primary, isOff) {
 		return nil

@@ -70,7 +70,7 @@ func TestMountsNeedFullPageWrites(t *testing.T) {
 		if found := tornPageFaults(r); len(found) != 0 {
 			t.Errorf("%s: found %+v", role, found)
 		}
-		r.Primary[0].Message = "off: a reason"
+		r.Primary[0].Value = "off"
 		if found := tornPageFaults(r); len(found) != want || (want > 0 && found[0].warning) {
 			t.Errorf("%s without page images: found %+v", role, found)
 		}

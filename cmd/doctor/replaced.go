@@ -4,7 +4,6 @@ import (
 	"strings"
 
 	pb "everpage/pageapi/pagepb/everpage/v1"
-	"everpage/wal/stream"
 )
 
 // This file has the advice for a lost primary. Its place may have been taken by an empty server, as a container's
@@ -35,9 +34,6 @@ func hasLostContact(r *Report) bool {
 // isReplaced reports whether the server admits the node, and has turned out to be another database cluster.
 func isReplaced(r *Report) bool {
 	f := r.Status.GetFollow()
-	if f.GetReason() == pb.Reason_REASON_UNSPECIFIED {
-		return hasLostContact(r) && strings.Contains(f.GetMessage(), stream.ErrSystem.Error())
-	}
 	return hasLostContact(r) && f.GetReason() == pb.Reason_REASON_OTHER_SYSTEM
 }
 

@@ -269,9 +269,9 @@ func printWarnings(w io.Writer, checks []*pb.Preflight) {
 func waitConsistent(ctx context.Context, g *globals, client *pageapi.Client, attached *pb.AttachResponse) error {
 	p := newProgress(os.Stderr, g.quiet)
 	f, err := attachwait.Wait(ctx, client, attached, func(f *pb.FollowStatus) {
-		p.show(f.State, int64(f.ImportBytesDone), int64(f.ImportBytesTotal), f.Message)
+		p.Show(f.State, int64(f.ImportBytesDone), int64(f.ImportBytesTotal), f.Message)
 	})
-	p.done()
+	p.Done()
 	if err != nil {
 		return err
 	}

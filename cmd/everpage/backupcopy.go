@@ -95,9 +95,9 @@ func (b *backupCopy) run(cmd *cobra.Command, destination string) error {
 	}
 	record := copyrecord.Record{From: opt.From, Location: copyrecord.Location(destination), Began: time.Now(), MaxAge: b.maxAge}
 	p := newProgress(os.Stderr, b.g.quiet)
-	opt.Progress = func(done, total int64) { p.show("copying", done, total, "") }
+	opt.Progress = func(done, total int64) { p.Show("copying", done, total, "") }
 	result, failure := storecopy.Run(ctx, opt)
-	p.done()
+	p.Done()
 	if errors.Is(failure, storecopy.ErrDamaged) {
 		b.recordDamage(cmd, record)
 		return verifyError{failure}

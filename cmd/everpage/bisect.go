@@ -76,14 +76,14 @@ object. That takes one clone per commit, and the WAL of the period must still be
 				return pool.Once(ctx, pageapi.Position{Branch: first.Branch, LSN: at}, fn)
 			}
 			p := newProgress(os.Stderr, g.quiet)
-			defer p.done()
+			defer p.Done()
 			history := bisect.History{
 				Ask: query.Ask,
 				Around: func(ctx context.Context, at pg.LSN) (before, after *bisect.Commit, err error) {
 					return around(ctx, client, pageapi.Position{Branch: first.Branch, LSN: at})
 				},
 				Step: func(at, left pg.LSN) {
-					p.show("searching", 0, 0, fmt.Sprintf("%s of WAL left", values.Size(uint64(left))))
+					p.Show("searching", 0, 0, fmt.Sprintf("%s of WAL left", values.Size(uint64(left))))
 				},
 			}
 			var found *bisect.Answer
@@ -99,7 +99,7 @@ object. That takes one clone per commit, and the WAL of the period must still be
 				found, err = bisect.Find(ctx, history, first.LSN, last.LSN)
 				return err
 			})
-			p.done()
+			p.Done()
 			if same, ok := errors.AsType[*bisect.Same](err); ok {
 				return fmt.Errorf("%w (result in database %s: %q)", same, query.Database, same.Answer)
 			}
@@ -140,13 +140,13 @@ func bisectAll(ctx context.Context, g *globals, client *pageapi.Client, query *b
 		Next:  records.Next,
 		Began: began.Cluster.Control.Copy.NextXID.XID(),
 		Step: func(at pg.LSN) {
-			p.show("searching", int64(at-first.LSN), int64(last.LSN-first.LSN), fmt.Sprintf("%d changes found", len(found)))
+			p.Show("searching", int64(at-first.LSN), int64(last.LSN-first.LSN), fmt.Sprintf("%d changes found", len(found)))
 		},
 	}, first.LSN, func(a bisect.Answer) error {
 		found = append(found, bisectedOf(a))
 		return nil
 	})
-	p.done()
+	p.Done()
 	if err != nil {
 		return fmt.Errorf("could not examine all commits: %w", err)
 	}

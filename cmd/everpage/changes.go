@@ -138,9 +138,9 @@ func (f *changesFlags) list(cmd *cobra.Command, g *globals, pool *clone.Pool, ta
 		} else {
 			p := newProgress(os.Stderr, g.quiet)
 			list, err = changelist.Notable(ctx, client, span, f.minRows, func(done, total int) {
-				p.show("reading the catalogs", 0, 0, fmt.Sprintf("%d of %d transactions", done, total))
+				p.Show("reading the catalogs", 0, 0, fmt.Sprintf("%d of %d transactions", done, total))
 			})
-			p.done()
+			p.Done()
 		}
 		if err != nil || g.output == "csv" {
 			return err

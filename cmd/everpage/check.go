@@ -52,12 +52,12 @@ another replica or from the object store. Run the command again afterwards.` + c
 				if m.Violation != "" {
 					result.Violations = append(result.Violations, m.Violation)
 				}
-				p.show("checking", int64(m.Bytes), 0, fmt.Sprintf("%d keys, %s", m.Keys, values.Size(m.Bytes)))
+				p.Show("checking", int64(m.Bytes), 0, fmt.Sprintf("%d keys, %s", m.Keys, values.Size(m.Bytes)))
 				if m.Done {
 					break
 				}
 			}
-			p.done()
+			p.Done()
 			if err := g.print(cmd.OutOrStdout(), result, func(w io.Writer) error {
 				for _, v := range result.Violations {
 					fmt.Fprintln(w, v)

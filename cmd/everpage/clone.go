@@ -187,11 +187,11 @@ clients can also connect to localhost, with the password that their role had at 
 			short, cancel := context.WithTimeout(ctx, g.timeout)
 			defer cancel()
 			if err == nil && kind.standby {
-				err = checkStandbyAccount(short, g, r.User)
+				err = g.restoreEnv(client).CheckStandbyAccount(short, r.User)
 			}
 			if err == nil && kind.standby {
 				r.Kind = clone.KindStandby
-				pos, r.Standby, err = newStandby(short, g, client, kind.primary)
+				pos, r.Standby, err = g.restoreEnv(client).NewStandby(short, kind.primary)
 			}
 			if err != nil {
 				return err
@@ -203,7 +203,7 @@ clients can also connect to localhost, with the password that their role had at 
 			}
 			p := newProgress(os.Stderr, g.quiet)
 			r.Progress = func(d datadir.Progress) {
-				p.show("copying", d.Bytes, d.TotalBytes, fmt.Sprintf("%d of %d files", d.Files, d.TotalFiles))
+				p.Show("copying", d.Bytes, d.TotalBytes, fmt.Sprintf("%d of %d files", d.Files, d.TotalFiles))
 			}
 			return supervised(home, func(s *clone.Client) error {
 				h, err := home()
@@ -212,7 +212,7 @@ clients can also connect to localhost, with the password that their role had at 
 				}
 				r.Supervisor = s
 				made, err := clone.Create(ctx, client, h, r)
-				p.done()
+				p.Done()
 				if err != nil {
 					return err
 				}
@@ -411,7 +411,7 @@ this command get a different clone.`,
 // hydrated waits until a clone has all pages.
 func hydrated(ctx context.Context, g *globals, s *clone.Client, name string) (clone.State, error) {
 	p := newProgress(os.Stderr, g.quiet)
-	defer p.done()
+	defer p.Done()
 	tick := time.NewTicker(100 * time.Millisecond)
 	defer tick.Stop()
 	const retried = 3 * time.Second // by then the mount has withdrawn the result of an earlier attempt
@@ -434,7 +434,7 @@ func hydrated(ctx context.Context, g *globals, s *clone.Client, name string) (cl
 		case list[i].Stalled && time.Since(began) > retried:
 			return clone.State{}, fmt.Errorf("clone %q has fetched all intact pages, but still depends on the cluster: %s", name, list[i].Problem)
 		}
-		p.show("fetching", list[i].Fetched, list[i].Total, "")
+		p.Show("fetching", list[i].Fetched, list[i].Total, "")
 		select {
 		case <-ctx.Done():
 			return clone.State{}, context.Cause(ctx)

@@ -7,6 +7,8 @@ import (
 	"slices"
 	"strings"
 
+	"everpage/cmd/internal/values"
+
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 )
@@ -131,4 +133,11 @@ func checkEmpty(f *pflag.Flag) error {
 		return errors.New("the value is empty (is a variable not set?); specify a value, or omit the setting")
 	}
 	return nil
+}
+
+// commandLineOnly keeps flags from being read from the environment or the configuration file.
+func commandLineOnly(f *pflag.FlagSet, names ...string) {
+	for _, name := range names {
+		_ = f.SetAnnotation(name, values.CommandLineOnly, []string{"true"}) // the flag exists
+	}
 }

@@ -9,7 +9,6 @@ import (
 
 	"everpage/cmd/compute/takeover"
 	"everpage/pageapi"
-	pb "everpage/pageapi/pagepb/everpage/v1"
 )
 
 const giveUpAdvice = "\nif a server has run on the canceled directory and it is mounted, the nodes retain its pages until you run on its machine: everpage restore DIR --unmount --force"
@@ -32,24 +31,12 @@ committed. Stop that server, and remove the directory; a mount needs "everpage r
 				return err
 			}
 			if outcome.Pending != nil {
-				return errors.New(describeGiveBack(outcome) + giveUpAdvice)
+				return errors.New(takeover.DescribeGiveBack(outcome) + giveUpAdvice)
 			}
 			return g.print(cmd.OutOrStdout(), outcome, func(w io.Writer) error {
-				_, err := fmt.Fprintln(w, describeGiveBack(outcome)+giveUpAdvice)
+				_, err := fmt.Fprintln(w, takeover.DescribeGiveBack(outcome)+giveUpAdvice)
 				return err
 			})
 		}),
 	}
-}
-
-func describeGiveBack(outcome *pb.TakeOverOutcome) string {
-	if other := outcome.Pending; other != nil {
-		return fmt.Sprintf("the take-over is canceled, but the one by %s still fences the primary; to cancel that too, run: everpage history give-back %s",
-			other.Holder, other.Id)
-	}
-	text := "the take-over is canceled and its fence is lifted; its directory will never be followed, so stop any server there, whose commits main lacks"
-	if outcome.Unstored != "" {
-		text += "\nwarning: the object store could not be told, so a node that is recovered from it would restore the fence: " + outcome.Unstored
-	}
-	return text
 }

@@ -220,15 +220,15 @@ func withImportClients(ctx context.Context, g *globals, o backupimport.Options, 
 		return err
 	}
 	p, current := newProgress(os.Stderr, g.quiet), ""
-	defer p.done()
+	defer p.Done()
 	o.Progress = func(step string, done, total int64, detail string) {
 		if step != current {
 			current, p.started = step, time.Now()
 		}
-		p.show(step, done, total, detail)
+		p.Show(step, done, total, detail)
 	}
 	o.Note = func(text string) {
-		p.done()
+		p.Done()
 		fmt.Fprintln(os.Stderr, g.hint(text))
 	}
 	if o.Stanza.Name == "" && o.Replay.RestoreCommand == "" && o.Replay.Primary == "" {

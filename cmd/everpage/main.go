@@ -13,6 +13,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"everpage/cmd/compute/clone"
+	"everpage/cmd/compute/restore"
 	"everpage/cmd/node"
 	"everpage/cmd/rows/rescue"
 	"everpage/pageapi"
@@ -79,6 +80,9 @@ func ended(ctx context.Context, err error) error {
 
 func exitCode(err error) int {
 	if _, ok := errors.AsType[usageError](err); ok {
+		return exitUsage
+	}
+	if _, ok := errors.AsType[restore.UsageError](err); ok {
 		return exitUsage
 	}
 	if _, ok := errors.AsType[verifyError](err); ok {

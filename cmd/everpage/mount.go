@@ -85,7 +85,7 @@ func runMount(ctx context.Context, g *globals, flags *pflag.FlagSet, o fusefs.Op
 		return err
 	}
 	var client *pageapi.Client
-	if flags.Changed("server") && len(source.Nodes) == 0 && !from.IsDisposable() { // the others know better than their supervisor's environment
+	if flags.Changed("server") && len(source.Nodes) == 0 && from.Mode().Syncs() { // the others know better than their supervisor's environment
 		client, err = g.client()
 	} else {
 		client, err = clientOf(source.Servers(), source.Access)

@@ -25,6 +25,7 @@ import (
 	"everpage/cmd/compute/clone"
 	"everpage/cmd/compute/primary"
 	"everpage/cmd/compute/primary/machine"
+	"everpage/cmd/compute/restore"
 	"everpage/cmd/everpage/internal/backups"
 	"everpage/cmd/internal/hint"
 	"everpage/cmd/internal/values"
@@ -144,7 +145,7 @@ func (p *primaryCommand) check(dir string, options []string) (err error) {
 	if err != nil {
 		return err
 	}
-	c.Dir, err = realPath(dir)
+	c.Dir, err = restore.RealPath(dir)
 	if err != nil {
 		return err
 	}

@@ -4,9 +4,9 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"strings"
 
 	"github.com/KimMachineGun/automemlimit/memlimit"
+	"github.com/prometheus/procfs"
 )
 
 // primaryMemory returns the memory of one database: its share of the machine's, or the limit of its control group if that is less.
@@ -21,11 +21,10 @@ func primaryMemory() int64 {
 
 // countPrimaries counts the visible processes of "everpage primary". A spare may run a server at any time.
 func countPrimaries() (count int) {
-	files, _ := filepath.Glob("/proc/[0-9]*/cmdline") // the pattern is valid
-	for _, file := range files {
-		line, _ := os.ReadFile(file) // it may have exited
-		words := strings.Split(string(line), "\x00")
-		if filepath.Base(words[0]) == filepath.Base(os.Args[0]) && slices.Contains(words, "primary") {
+	processes, _ := procfs.AllProcs() // then none is visible
+	for _, p := range processes {
+		words, _ := p.CmdLine() // it may have exited
+		if len(words) > 0 && filepath.Base(words[0]) == filepath.Base(os.Args[0]) && slices.Contains(words, "primary") {
 			count++
 		}
 	}

@@ -22,11 +22,11 @@ type progress struct {
 }
 
 func newProgress(f *os.File, quiet bool) *progress {
-	st, err := f.Stat()
-	return &progress{w: f, quiet: quiet, terminal: err == nil && st.Mode()&os.ModeCharDevice != 0, started: time.Now(), last: time.Now()}
+	return &progress{w: f, quiet: quiet, terminal: isTerminal(f), started: time.Now(), last: time.Now()}
 }
 
-func (p *progress) show(what string, done, total int64, message string) {
+// Show implements restore.Progress.
+func (p *progress) Show(what string, done, total int64, message string) {
 	every := 10 * time.Second
 	if p.terminal {
 		every = 200 * time.Millisecond
@@ -55,8 +55,8 @@ func (p *progress) show(what string, done, total int64, message string) {
 	}
 }
 
-// done clears the line.
-func (p *progress) done() {
+// Done clears the line.
+func (p *progress) Done() {
 	if p.shown && p.terminal {
 		fmt.Fprint(p.w, "\r\033[K")
 	}
@@ -89,13 +89,13 @@ func showEverySecond(quiet bool, what string, detail func(elapsed time.Duration)
 	p, stopped := newProgress(os.Stderr, quiet), make(chan struct{})
 	var running sync.WaitGroup
 	running.Go(func() {
-		defer p.done()
+		defer p.Done()
 		for {
 			select {
 			case <-stopped:
 				return
 			case <-time.After(time.Second):
-				p.show(what, 0, 0, detail(time.Since(p.started).Round(time.Second)))
+				p.Show(what, 0, 0, detail(time.Since(p.started).Round(time.Second)))
 			}
 		}
 	})

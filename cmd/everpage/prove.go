@@ -247,7 +247,7 @@ func (p *proof) moment(ctx context.Context, client *pageapi.Client, pool *clone.
 // check looks at a server that was started.
 func (p *proof) check(ctx context.Context, server *clone.Clone, config *pgconn.Config, random *rand.Rand, v *proved) error {
 	progress := newProgress(os.Stderr, p.quiet)
-	defer progress.done()
+	defer progress.Done()
 	connect := func(ctx context.Context, database string) (*pgconn.PgConn, error) {
 		c := config.Copy()
 		c.Database = cmp.Or(database, c.Database)
@@ -257,7 +257,7 @@ func (p *proof) check(ctx context.Context, server *clone.Clone, config *pgconn.C
 	v.SortOrder, v.Unsorted = server.SortOrder, server.Unsorted
 	res, err := prove.Check(ctx, connect, prove.Options{
 		Rand: random, Bytes: p.sample, Time: p.duration, Unsorted: server.Hides,
-		Step: func(done, total int64) { progress.show("checking", done, total, "") },
+		Step: func(done, total int64) { progress.Show("checking", done, total, "") },
 	})
 	if err != nil {
 		return err

@@ -43,8 +43,8 @@ func (p *proof) readState(ctx context.Context, client *pageapi.Client, at pageap
 		return err
 	}
 	progress := newProgress(os.Stderr, p.quiet)
-	defer progress.done()
-	show := func(done int64) { progress.show("reading all pages as of "+at.LSN.String(), done, size, "") }
+	defer progress.Done()
+	show := func(done int64) { progress.Show("reading all pages as of "+at.LSN.String(), done, size, "") }
 	const workers = 4
 	if err := src.Scan(ctx, workers, show); err != nil {
 		return err

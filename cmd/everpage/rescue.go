@@ -8,7 +8,6 @@ import (
 	"io"
 	"io/fs"
 	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 	"unicode/utf8"
@@ -26,6 +25,7 @@ import (
 	"everpage/cmd/target/relation"
 	"everpage/pageapi"
 	"everpage/pageapi/pgcatalog"
+	"everpage/wal/disk"
 	"everpage/wal/pg"
 	"everpage/wal/stream"
 )
@@ -372,19 +372,12 @@ func writeNewFile(name string, write func(io.Writer) error) error {
 	if err := absent(); err != nil {
 		return err
 	}
-	f, err := os.CreateTemp(filepath.Dir(name), ".everpage-partial-")
-	if err != nil {
-		return err
-	}
-	defer os.Remove(f.Name())
-	defer f.Close()
-	if err := write(f); err != nil {
-		return err
-	}
-	if err := errors.Join(f.Sync(), absent()); err != nil {
-		return err
-	}
-	return os.Rename(f.Name(), name)
+	return disk.Write(name, 0o600, func(w io.Writer) error {
+		if err := write(w); err != nil {
+			return err
+		}
+		return absent()
+	})
 }
 
 func (r *rescueFlags) print(w io.Writer, v rescued) error {

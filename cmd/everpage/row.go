@@ -93,10 +93,10 @@ func (h *rowHistoryFlags) run(cmd *cobra.Command, g *globals, table string, cond
 			return err
 		}
 		p := newProgress(os.Stderr, g.quiet)
-		defer p.done()
+		defer p.Done()
 		history, err = rowhistory.ReadWritten(ctx, &rowchange.Source{Pages: client, Clone: pool.Once}, rowhistory.Request{
 			Table: which, Branch: span.Branch, From: span.From, To: span.To,
-			Progress: func(done, total int64) { p.show("searching the table", done, total, "") },
+			Progress: func(done, total int64) { p.Show("searching the table", done, total, "") },
 		}, key)
 		if errors.Is(err, rowhistory.ErrKey) {
 			return usageError{err}

@@ -111,10 +111,10 @@ lists unknown record types. The exit code is 6 if anything differs.`,
 				return usageError{fmt.Errorf("--base and --wal are required")}
 			}
 			p := newProgress(os.Stderr, g.quiet)
-			o.Progress = func(at pg.LSN, _ uint64) { p.show("verifying", 0, 0, "at "+at.String()) }
+			o.Progress = func(at pg.LSN, _ uint64) { p.Show("verifying", 0, 0, "at "+at.String()) }
 			began := time.Now()
 			report, err := verify.Run(cmd.Context(), o)
-			p.done()
+			p.Done()
 			if printErr := g.print(cmd.OutOrStdout(), report, func(w io.Writer) error { return printReport(w, report, time.Since(began)) }); printErr != nil {
 				return printErr
 			}

@@ -10,6 +10,7 @@ import (
 	"strconv"
 	"strings"
 
+	"everpage/cluster/mountmode"
 	"everpage/wal/pg"
 )
 
@@ -36,7 +37,7 @@ func (b *builder) overrides(ctx context.Context, r *confReader) []override {
 	k := b.parameters()
 	serving := b.o.InPlace || b.o.Standby != nil
 	out := slices.Concat(b.pins(r, &k), r.fit(&k, serving))
-	if !b.o.Disposable { // nobody would notice that TLS is off
+	if b.o.Mode != mountmode.Disposable { // nobody would notice that TLS is off
 		out = append(out, r.tls()...)
 	}
 	out = append(out, b.locales(r)...)
@@ -227,7 +228,7 @@ func (b *builder) crashSafety(r *confReader) []override {
 			"to change that: ALTER SYSTEM SET fsync = on; SELECT pg_reload_conf();")
 	}
 	switch {
-	case b.o.Disposable || !isTurnedOff(fullPageWrites):
+	case b.o.Mode == mountmode.Disposable || !isTurnedOff(fullPageWrites):
 		return nil
 	case b.o.Mounted:
 		return []override{{fullPageWrites, "on", "a mount can tear a page, even on a file system that cannot"}}

@@ -3,6 +3,8 @@ package datadir
 import (
 	"strings"
 	"testing"
+
+	"everpage/cluster/mountmode"
 )
 
 func TestOnlyADisposableCopyKeepsFullPageWritesOff(t *testing.T) {
@@ -17,7 +19,7 @@ func TestOnlyADisposableCopyKeepsFullPageWritesOff(t *testing.T) {
 		{Options{Mounted: true}, "", "", false, false},
 		{Options{InPlace: true}, unsafe, "on", true, true},
 		{Options{}, unsafe, "on", true, false},
-		{Options{Mounted: true, Disposable: true}, "full_page_writes = off\n", "off", false, false},
+		{Options{Mounted: true, Mode: mountmode.Disposable}, "full_page_writes = off\n", "off", false, false},
 	} {
 		r := newConfReader([]ConfigFile{{Path: autoConf, Content: []byte(c.auto)}})
 		r.load()

@@ -8,6 +8,7 @@ import (
 	"strconv"
 	"strings"
 
+	"everpage/cluster/mountmode"
 	"everpage/wal"
 	"everpage/wal/pg"
 )
@@ -57,7 +58,7 @@ func (b *builder) control(context.Context) error {
 	c.State = pg.DBShutdowned
 	c.Time = b.o.Now.Unix()
 	c.Copy.Timeline, c.Copy.PrevTimeline = b.o.Timeline, parent
-	if !b.o.Disposable { // such a server may keep it off, and logs that only with its next checkpoint
+	if b.o.Mode != mountmode.Disposable { // such a server may keep it off, and logs that only with its next checkpoint
 		c.Copy.FullPageWrites = true
 	}
 	c.Copy.Time = c.Time

@@ -11,6 +11,7 @@ import (
 	"sync"
 	"time"
 
+	"everpage/cluster/mountmode"
 	"everpage/wal"
 	"everpage/wal/pg"
 )
@@ -40,8 +41,8 @@ type Options struct {
 	WALKeepSize int64
 	// Overrides, if set, returns further settings that the server needs, given those that it would have.
 	Overrides func(settings map[string]string) []Override
-	// Disposable says that the server never runs crash recovery, so that it may keep full_page_writes off.
-	Disposable bool
+	// Mode is that of a Mounted directory.
+	Mode mountmode.Mode
 	// Inheritance is set by a take-over, even if it is empty. That then says itself what the server lacks.
 	Inheritance *Inheritance
 	// Standby, if set, plans a standby. At is then the redo pointer of its checkpoint; Timeline, WAL and Histories are

@@ -31,7 +31,7 @@ const (
 	walTablespace = pg.Oid(math.MaxUint32)
 )
 
-func (t *tree) isBuffered() bool { return t.dir.Disposable() && t.tablespace != walTablespace }
+func (t *tree) isBuffered() bool { return !t.dir.Mode().Syncs() && t.tablespace != walTablespace }
 
 // showsAsLink reports whether a path is the directory that another tree serves.
 func (t *tree) showsAsLink(path string) bool { return path == walDir && t.isBuffered() }

@@ -3,7 +3,6 @@
 package fusefs
 
 import (
-	"bytes"
 	"context"
 	"fmt"
 	"maps"
@@ -11,12 +10,12 @@ import (
 	"regexp"
 	"slices"
 	"strconv"
-	"strings"
 	"sync"
 	"time"
 
 	"golang.org/x/sys/unix"
 
+	"everpage/wal/process"
 	"everpage/wal/retry"
 )
 
@@ -96,12 +95,7 @@ func isKilled(pid uint32) bool {
 
 // isExiting reports whether a thread is closing its files as it ends. It has no pending signal then.
 func isExiting(pid uint32) bool {
-	const flagsField, exiting = 6, 0x4                        // after the command's name, from 0; PF_EXITING
-	stat, _ := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid)) // it may be gone
-	fields := strings.Fields(string(stat[bytes.LastIndexByte(stat, ')')+1:]))
-	if len(fields) <= flagsField {
-		return false
-	}
-	flags, _ := strconv.ParseUint(fields[flagsField], 10, 64) // it is a number
-	return flags&exiting != 0
+	const exiting = 0x4               // PF_EXITING
+	stat, _ := process.Stat(int(pid)) // it may be gone
+	return stat.Flags&exiting != 0
 }

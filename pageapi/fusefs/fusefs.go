@@ -13,6 +13,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"everpage/cluster/mountmode"
 	"everpage/pageapi/datadir"
 	"everpage/pageapi/overlay"
 	"everpage/wal/pg"
@@ -67,7 +68,7 @@ func Mount(ctx context.Context, pages datadir.BlockReader, o Options) (*FS, erro
 	}
 	var walDisk WALDisk
 	var keeper Keeper
-	if d.Disposable() {
+	if d.Mode() == mountmode.Disposable {
 		walDisk, keeper, err = o.OpenDisposable(d)
 		if err != nil {
 			return nil, errors.Join(err, d.Close())
@@ -99,7 +100,7 @@ func (f *FS) serveAll() error {
 			return err
 		}
 	}
-	if f.dir.Disposable() {
+	if f.dir.Mode() == mountmode.Disposable {
 		if err := f.serve(newTree(f, walDir, walTablespace), WALPoint(f.o.Mountpoint)); err != nil {
 			return err
 		}

@@ -13,6 +13,7 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
+	"everpage/cluster/mountmode"
 	"everpage/pageapi/overlay"
 )
 
@@ -254,7 +255,7 @@ func (t *tree) Fsync(_ <-chan struct{}, in *fuse.FsyncIn) fuse.Status {
 	if t.tablespace == walTablespace {
 		return t.syncWAL(in)
 	}
-	if t.dir.Disposable() {
+	if t.dir.Mode() == mountmode.Disposable {
 		t.node(in.NodeId).file.BuffersFlushed()
 		return t.keepWritten(t.node(in.NodeId), in.Pid)
 	}

@@ -13,6 +13,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"everpage/cluster/mountmode"
 	"everpage/wal/pg"
 	"everpage/wal/retry"
 )
@@ -29,7 +30,7 @@ func (f *FS) unmountWhenWanted(mounted context.Context) {
 		return
 	}
 	for !f.unmountIfIdle() {
-		if _, err := f.dir.Lstat(pidFile); f.dir.Disposable() && errors.Is(err, fs.ErrNotExist) { // a successor must not wait for a shell
+		if _, err := f.dir.Lstat(pidFile); f.dir.Mode() == mountmode.Disposable && errors.Is(err, fs.ErrNotExist) { // a successor must not wait for a shell
 			f.abort()
 		}
 		if retry.Sleep(mounted, idlePoll) != nil {

@@ -9,8 +9,8 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"strconv"
 
+	"github.com/prometheus/procfs"
 	"golang.org/x/sys/unix"
 )
 
@@ -44,12 +44,12 @@ func Users(label string, points ...string) (pids []int) {
 		}
 		return (tag != 0 && st.Ino>>32 == tag) || slices.Contains(devices, fmt.Sprint("0:", st.Dev_minor))
 	}
-	processes, _ := filepath.Glob("/proc/[0-9]*") // the patterns are valid
+	processes, _ := procfs.AllProcs() // then none is visible
 	for _, process := range processes {
-		links, _ := filepath.Glob(process + "/fd/*")
-		if slices.ContainsFunc(append(links, process+"/cwd"), isInMount) {
-			pid, _ := strconv.Atoi(filepath.Base(process))
-			pids = append(pids, pid)
+		dir := fmt.Sprint("/proc/", process.PID)
+		links, _ := filepath.Glob(dir + "/fd/*") // the pattern is valid
+		if slices.ContainsFunc(append(links, dir+"/cwd"), isInMount) {
+			pids = append(pids, process.PID)
 		}
 	}
 	return pids

@@ -50,7 +50,7 @@ func (f *File) BuffersFlushed() {
 }
 
 // isBuffered reports whether the kernel buffers the overlay's writes.
-func (d *Dir) isBuffered() bool { return d.o.Cache != nil && d.Disposable() }
+func (d *Dir) isBuffered() bool { return d.o.Cache != nil && !d.Mode().Syncs() }
 
 // isSettled reports whether one half of a local page belongs to the same version as all else that has arrived of the page. If that
 // is written after the page was read, it is no longer a victim.

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"testing"
 
+	"everpage/cluster/mountmode"
 	"everpage/deploy/test/randtest"
 	"everpage/wal/pg"
 )
@@ -40,7 +41,7 @@ func TestEvictionBesideLateHalves(t *testing.T) {
 		scramble(s.local[lower:checkedTuple]) // as after a vacuum
 		s.local.SetChecksum(0)
 		kernel := &lateKernel{isCached: [2]bool{s.r.IntN(2) == 0, s.r.IntN(2) == 0}}
-		s.dir.origin.Registration = &Registration{Disposable: true}
+		s.dir.origin.Registration = &Registration{Stored: mountmode.Disposable.Stored()}
 		s.dir.o.Cache = kernel
 		s.writePage()
 		_, held, err := s.dir.Lookup(checkedFile) // as by the kernel, while it has writes
@@ -103,7 +104,7 @@ func TestDisposableOverlayBesideAModel(t *testing.T) {
 	var freed int64
 	for range 40 {
 		m := newEvictingModel(t, r, false)
-		m.origin.Registration = &Registration{Disposable: true}
+		m.origin.Registration = &Registration{Stored: mountmode.Disposable.Stored()}
 		restart := func() {
 			m.must(m.dir.Close())
 			m.must(replaceFile(m.disk, stateFile, sealedState))

@@ -40,7 +40,7 @@ func Begin(ctx context.Context, t *datadir.Tree, from Origin, dir string, owner 
 		return err
 	}
 	err = writeMeta(unsyncedDisk{disk}, content, origin, owner)
-	if err == nil && from.IsDisposable() {
+	if err == nil && !from.Mode().Syncs() {
 		err = replaceFile(unsyncedDisk{disk}, stateFile, newState())
 	}
 	return errors.Join(err, disk.close())
@@ -66,7 +66,7 @@ func Finish(ctx context.Context, t *datadir.Tree, dir string, owner *datadir.Own
 		return err
 	}
 	// Each flush of a disposable overlay searches the rest of its segment, except for the holes.
-	o := datadir.WriteOptions{Owner: owner, Unsynced: true, Sparse: origin.IsDisposable()}
+	o := datadir.WriteOptions{Owner: owner, Unsynced: true, Sparse: !origin.Mode().Syncs()}
 	if err := datadir.Write(ctx, t.Rest(), dir, o); err != nil {
 		return err
 	}

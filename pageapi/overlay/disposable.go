@@ -9,6 +9,7 @@ import (
 	"path"
 	"strings"
 
+	"everpage/cluster/mountmode"
 	waldisk "everpage/wal/disk"
 )
 
@@ -32,8 +33,13 @@ func newState() []byte {
 	return append([]byte("new "), boot...)
 }
 
-// IsDisposable reports whether the overlay syncs nothing.
-func (o *Origin) IsDisposable() bool { return o.Registration != nil && o.Registration.Disposable }
+// Mode is mountmode.Plain for an overlay that is not registered.
+func (o *Origin) Mode() mountmode.Mode {
+	if o.Registration == nil {
+		return mountmode.Plain
+	}
+	return o.Registration.Mode()
+}
 
 // ErrDisposed indicates that a disposable overlay may have lost writes.
 var ErrDisposed = errors.New(`it is a directory of "everpage primary" that was not shut down cleanly, and may have lost writes; only a take-over can replace it`)
@@ -41,7 +47,7 @@ var ErrDisposed = errors.New(`it is a directory of "everpage primary" that was n
 // Disposed reports whether an overlay is disposable, and neither new nor sealed.
 func Disposed(dir string) bool {
 	origin, err := ReadOrigin(dir)
-	if err != nil || !origin.IsDisposable() {
+	if err != nil || origin.Mode().Syncs() {
 		return false
 	}
 	state, _ := os.ReadFile(path.Join(dir, stateFile)) // it is absent after a crash
@@ -150,8 +156,8 @@ func (f volatileFile) checkWritten() error {
 	return err
 }
 
-// Disposable reports whether the overlay syncs nothing.
-func (d *Dir) Disposable() bool { return d.origin.IsDisposable() }
+// Mode returns the overlay's mode.
+func (d *Dir) Mode() mountmode.Mode { return d.origin.Mode() }
 
 // Fail records that a write was lost after its writer had gone on, which ends the context of Intact.
 func (d *Dir) Fail(cause error) { d.fail(cause) }

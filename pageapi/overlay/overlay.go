@@ -27,6 +27,7 @@ import (
 	"time"
 
 	"everpage/cluster/link"
+	"everpage/cluster/mountmode"
 	"everpage/pageapi/datadir"
 	"everpage/wal/pg"
 )
@@ -78,10 +79,7 @@ type Registration struct {
 	Role   string `json:"role"`
 	// MaxWAL is the disk space that the server's configuration lets its WAL take.
 	MaxWAL int64 `json:"max_wal"`
-	// KeepsLimit says that the overlay evicts even under a primary. It requires format 3.
-	KeepsLimit bool `json:"keeps_limit,omitempty"`
-	// Disposable says that the overlay syncs nothing until [Seal]. It requires format 4.
-	Disposable bool `json:"disposable,omitempty"`
+	mountmode.Stored
 }
 
 // The format versions. Open converts the earlier ones.
@@ -254,7 +252,7 @@ func open(main disk, origin Origin, pages datadir.BlockReader, o Options) (*Dir,
 	d.misses = newMisses()
 	d.ctx, d.cancel = context.WithCancel(context.Background())
 	d.intact, d.fail = context.WithCancelCause(context.Background())
-	if origin.IsDisposable() {
+	if !origin.Mode().Syncs() {
 		if err := unseal(main); err != nil {
 			return nil, errors.Join(err, d.release())
 		}
@@ -358,7 +356,7 @@ func (d *Dir) Close() error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	err := errors.Join(errors.Join(errs...), d.settle())
-	if err == nil && d.Disposable() && d.intact.Err() == nil {
+	if err == nil && !d.Mode().Syncs() && d.intact.Err() == nil {
 		err = replaceFile(d.disk, stateFile, closedState)
 	}
 	return errors.Join(err, d.release())

@@ -73,13 +73,3 @@ func ReadControl(dir string) (pg.ControlFile, error) {
 	}
 	return pg.ReadControl(content)
 }
-
-// ReadPIDFile returns postmaster.pid of an overlay that another process may have open.
-func ReadPIDFile(dir string) ([]byte, error) {
-	d, err := openDisk(dir)
-	if err != nil {
-		return nil, err
-	}
-	defer d.close()
-	return readFile(d, "postmaster.pid")
-}

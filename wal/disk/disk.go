@@ -3,11 +3,15 @@ package disk
 
 import (
 	"errors"
+	"io"
 	"io/fs"
 	"os"
+
 	"path/filepath"
 	"sync"
 	"syscall"
+
+	"github.com/google/renameio/v2"
 )
 
 // Sync fsyncs a directory, making creations, renames and removals in it durable.
@@ -22,24 +26,37 @@ func Sync(dir string) error {
 // Replace atomically replaces the content of a file. On success, the new content survives a power loss. The file is
 // readable only by its owner, because it may hold a password.
 func Replace(path string, b []byte) error {
-	if err := swap(path, b, (*os.File).Sync); err != nil {
+	return Write(path, 0o600, Bytes(b))
+}
+
+// Bytes returns the function that writes a content, for Write.
+func Bytes(b []byte) func(io.Writer) error {
+	return func(w io.Writer) error {
+		_, err := w.Write(b)
 		return err
 	}
-	return Sync(filepath.Dir(path))
+}
+
+// Write is Replace with a mode, and a function that writes the content. Several processes may call it for one path at once.
+func Write(path string, mode fs.FileMode, write func(io.Writer) error) error {
+	dir := filepath.Dir(path)
+	f, err := renameio.NewPendingFile(path, renameio.WithTempDir(dir), renameio.WithStaticPermissions(mode))
+	if err != nil {
+		return err
+	}
+	defer f.Cleanup()
+	if err := write(f); err != nil {
+		return err
+	}
+	if err := f.CloseAtomicallyReplace(); err != nil {
+		return err
+	}
+	return Sync(dir)
 }
 
 // Swap is like Replace, but not durable: a power loss may corrupt the file.
 func Swap(path string, b []byte) error {
-	return swap(path, b, func(*os.File) error { return nil })
-}
-
-func swap(path string, b []byte, flush func(*os.File) error) error {
-	f, err := os.OpenFile(path+".new", os.O_CREATE|os.O_TRUNC|os.O_WRONLY, 0o600)
-	if err != nil {
-		return err
-	}
-	_, err = f.Write(b)
-	if err := errors.Join(err, flush(f), f.Close()); err != nil {
+	if err := os.WriteFile(path+".new", b, 0o600); err != nil {
 		return err
 	}
 	return os.Rename(path+".new", path)

@@ -58,6 +58,8 @@ type Need struct {
 	Want  string    `json:"want,omitempty"`
 	Why   string    `json:"why,omitempty"`
 	Fix   []string  `json:"fix,omitempty"` // SQL, or a line for pg_hba.conf
+
+	SQLState string `json:"-"` // with which the server has refused a connection
 }
 
 // Plan lists the prerequisites for following a server, with their status.
@@ -198,7 +200,7 @@ func (p *Plan) access(c *Conn, replErr error) {
 		}
 	default:
 		role.State, hba.State = Unknown, Unknown
-		p.add(Need{What: NeedReplication, State: Missing, Why: replErr.Error()})
+		p.add(Need{What: NeedReplication, State: Missing, Why: replErr.Error(), SQLState: sqlState(replErr)})
 	}
 	p.add(role)
 	p.add(hba)

@@ -17,6 +17,9 @@ import (
 	"sync/atomic"
 	"syscall"
 	"time"
+
+	"everpage/cmd/compute/postmaster"
+	"everpage/wal/process"
 )
 
 // Client talks to the supervisor of a home, and starts it if there is none.
@@ -80,14 +83,14 @@ func (c *Client) dial(ctx context.Context) (net.Conn, error) {
 		}
 		select {
 		case <-ctx.Done():
-			return nil, fmt.Errorf("the clone supervisor did not start within %s: %s", supervisorPatience, lastLines(path))
+			return nil, fmt.Errorf("the clone supervisor did not start within %s: %s", supervisorPatience, postmaster.LastLines(path))
 		case <-ended: // none was started yet, or one gave way to another that is just ending
 			cmd := command(log, c.program, "clone", "supervise", "--until-idle", "--clones", string(c.home))
 			if err := cmd.Start(); err != nil {
 				return nil, err
 			}
 			go func() { ended <- cmd.Wait() }() // it goes on without us
-		case <-time.After(readyPoll):
+		case <-time.After(process.ReadyPoll):
 		}
 	}
 }
@@ -202,8 +205,8 @@ func (c *Client) replaceOutdated(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("could not replace the clone supervisor in %s, which runs an earlier release: %w; restart it manually", c.home, err)
 	}
-	old.signal(syscall.SIGTERM)
-	return old.wait(ctx)
+	old.Signal(syscall.SIGTERM)
+	return old.Wait(ctx)
 }
 
 // Stop stops a clone. What was written to it stays.

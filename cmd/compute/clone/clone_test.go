@@ -13,6 +13,7 @@ import (
 	"testing"
 	"time"
 
+	"everpage/cmd/compute/postmaster"
 	"everpage/cmd/compute/sortorder"
 	"everpage/deploy/test/pgtest"
 	"everpage/pageapi/pgcatalog"
@@ -217,7 +218,7 @@ func TestLastLines(t *testing.T) {
 	if err := os.WriteFile(log, []byte("x LOG:  invalid value for parameter \"TimeZone\": \"US/Old\"\nx FATAL:  configuration file \"/c\" contains errors\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	says(t, errors.New(lastLines(log)), "/c", "US/Old")
+	says(t, errors.New(postmaster.LastLines(log)), "/c", "US/Old")
 }
 
 // JSON has no names that are not UTF-8: a clone's description can't tell how to connect to such a database.

@@ -19,6 +19,7 @@ import (
 	"everpage/pageapi/datadir"
 	"everpage/wal/disk"
 	"everpage/wal/pg"
+	"everpage/wal/process"
 )
 
 // This file checks whether a clone's server sorts text as its source did. If not, PostgreSQL would at most warn, and then
@@ -77,7 +78,7 @@ type checkedDatabase struct {
 }
 
 // checkSortOrder waits until a server accepts connections, and applies the clone's unsortedPolicy.
-func (h Home) checkSortOrder(ctx context.Context, c *Clone, server *process) (*sortCheck, error) {
+func (h Home) checkSortOrder(ctx context.Context, c *Clone, server *process.Process) (*sortCheck, error) {
 	record, err := h.getSortRecord(c.Name)
 	if err != nil {
 		return nil, err
@@ -113,7 +114,7 @@ func (h Home) checkSortOrder(ctx context.Context, c *Clone, server *process) (*s
 
 // firstSession waits for a server. The first session at a database reads and writes much, so the one that finds the
 // server ready is not thrown away.
-func (h Home) firstSession(ctx context.Context, c *Clone, server *process) (first *pgconn.PgConn, _ *pgconn.Config, _ error) {
+func (h Home) firstSession(ctx context.Context, c *Clone, server *process.Process) (first *pgconn.PgConn, _ *pgconn.Config, _ error) {
 	config, err := h.config(c)
 	if err != nil {
 		return nil, nil, err

@@ -9,6 +9,7 @@ import (
 
 	"everpage/wal/disk"
 	"everpage/wal/pg"
+	"everpage/wal/process"
 	"everpage/wal/retry"
 )
 
@@ -53,14 +54,14 @@ func (g *growth) excessive(free int64) (grown int64, stop bool) {
 }
 
 // guardDisk stops the clone if it fills the disk while this server runs. running ends with the server.
-func (k *keeper) guardDisk(ctx, running context.Context, server *process) {
+func (k *keeper) guardDisk(ctx, running context.Context, server *process.Process) {
 	var reserved int64
 	if k.clone.policy().reservesDisk {
 		reserved = k.clone.Disk
 	}
 	k.watched.Go(func() {
 		if why := awaitExcess(running, k.home, k.name, reserved); why != nil {
-			server.signal(syscall.SIGQUIT) // the keeper may be busy
+			server.Signal(syscall.SIGQUIT) // the keeper may be busy
 			_ = k.submit(ctx, request{verb: halt, why: why})
 		}
 	})

@@ -21,12 +21,15 @@ import (
 	"unicode/utf8"
 
 	"everpage/cluster/link"
+	"everpage/cluster/mountmode"
+	"everpage/cmd/compute/postmaster"
 	"everpage/pageapi"
 	"everpage/pageapi/datadir"
 	"everpage/pageapi/fusefs"
 	"everpage/pageapi/overlay"
 	"everpage/wal/disk"
 	"everpage/wal/pg"
+	"everpage/wal/process"
 )
 
 // Home is the directory that holds an account's clones, a directory each.
@@ -93,10 +96,8 @@ type Clone struct {
 
 	// Disk is the space that it stays within; 0: it keeps all that it writes or fetches. For a restore it is the first
 	// limit, and overlay.ReadLimit returns the present one.
-	Disk int64 `json:"disk,omitempty"`
-	// KeepsLimit says that Disk applies even while its server is a primary.
-	KeepsLimit bool `json:"keeps_limit,omitempty"`
-	disposable bool // as in Restore; known only while it is created
+	Disk             int64 `json:"disk,omitempty"`
+	mountmode.Stored       // of a mounted restore
 	// MountID is set if its mount is registered in the cluster. It then has no Lease.
 	MountID string `json:"mount_id,omitempty"`
 	// Dir is set for a mounted restore, which has no server of the supervisor's. Tablespaces are its other mount points.
@@ -162,10 +163,10 @@ func (h Home) mountLog(name string) string {
 func (h Home) OpenMountLog(dir string) (*os.File, error) {
 	return os.Open(h.mountLog(restoreName(dir)))
 }
-func (h Home) processes(name string) string   { return filepath.Join(h.dir(name), "processes.json") }
-func (h Home) pidFile(name string) pidFile    { return pidFile(h.data(name) + "/postmaster.pid") }
-func (h Home) mountOutput(name string) string { return filepath.Join(h.dir(name), "mount.out") }
-func (h Home) control() string                { return filepath.Join(string(h), "supervisor.sock") }
+func (h Home) processes(name string) string           { return filepath.Join(h.dir(name), "processes.json") }
+func (h Home) pidFile(name string) postmaster.PIDFile { return postmaster.PIDFileIn(h.data(name)) }
+func (h Home) mountOutput(name string) string         { return filepath.Join(h.dir(name), "mount.out") }
+func (h Home) control() string                        { return filepath.Join(string(h), "supervisor.sock") }
 
 // pgdata is the directory that the server starts on.
 func (c *Clone) pgdata(h Home) string {
@@ -278,11 +279,11 @@ func (h Home) putProcesses(name string, p processes) error {
 // endProcesses ends the processes of a clone that has no keeper. Earlier releases started them before it was finished.
 func endProcesses(ctx context.Context, h Home, name string) error {
 	p, _ := h.getProcesses(name) // only a power loss damages the file, and no process outlives that
-	p.Mount.kill()               // first, so that nothing waits for it
-	if err := fusefs.Abort(h.mount(name)); err != nil || !p.Server.alive() {
+	p.Mount.Kill()               // first, so that nothing waits for it
+	if err := fusefs.Abort(h.mount(name)); err != nil || !p.Server.Alive() {
 		return err
 	}
-	return p.Server.end(ctx, stopPatience, syscall.SIGQUIT) // a killed server would leave its shared memory
+	return p.Server.End(ctx, stopPatience, syscall.SIGQUIT) // a killed server would leave its shared memory
 }
 
 // removeUnfinished removes a clone that has no keeper.
@@ -366,4 +367,11 @@ func (h Home) URI(c *Clone, database string) string {
 	// With the port, whatever PGPORT is.
 	u := url.URL{Scheme: "postgresql", User: url.User(c.Superuser), Path: "/" + database, RawQuery: "host=" + strings.ReplaceAll(url.QueryEscape(h.sockets(c.Name)), "%2F", "/") + fmt.Sprintf("&port=%d", c.SocketPort())}
 	return u.String()
+}
+
+// processes are those that were last started for a clone, and may have exited. processes.json records them for the
+// next supervisor.
+type processes struct {
+	Mount  *process.Process `json:"mount,omitempty"`
+	Server *process.Process `json:"server,omitempty"`
 }

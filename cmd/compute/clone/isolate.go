@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"os"
 	"os/user"
 	"path/filepath"
@@ -12,6 +11,7 @@ import (
 	"strings"
 
 	"everpage/cmd/compute/clone/internal/sandbox"
+	"everpage/wal/process"
 )
 
 // Allowed lists what a clone's server may use of this machine beside its own directory, PostgreSQL's installation and
@@ -141,14 +141,14 @@ func (c *Clone) sandboxOf(ctx context.Context, h Home, namespaces bool) sandbox.
 // launch is a server that starts when it is released.
 type launch struct {
 	*sandbox.Process
-	server *process
+	server *process.Process
 	// private: it was started with options that keep clients out, so clients need a restart.
 	private bool
 }
 
 // prepareServer sets up the sandbox of a clone's server. On a machine without namespaces, it has the isolation that is left.
 func (c *Clone) prepareServer(ctx context.Context, h Home) (l launch, err error) {
-	if err := h.pidFile(c.Name).checkUnused(); err != nil {
+	if err := h.pidFile(c.Name).CheckUnused(); err != nil {
 		return l, err
 	}
 	log, err := openLog(h.log(c.Name))
@@ -156,10 +156,6 @@ func (c *Clone) prepareServer(ctx context.Context, h Home) (l launch, err error)
 		return l, err
 	}
 	defer log.Close()
-	logFrom, err := log.Seek(0, io.SeekEnd)
-	if err != nil {
-		return l, err
-	}
 	l.private = c.Phase == Unchecked && c.Network && c.Port != 0
 	l.Process, err = sandbox.Start(ctx, c.sandboxOf(ctx, h, true), log)
 	if why, ok := errors.AsType[*sandbox.UnavailableError](err); ok {
@@ -180,10 +176,9 @@ func (c *Clone) prepareServer(ctx context.Context, h Home) (l launch, err error)
 	if err != nil {
 		return l, fmt.Errorf("could not start the server: %w", err)
 	}
-	if l.server, err = started(l.Cmd); err != nil {
+	if l.server, err = process.Started(l.Cmd); err != nil {
 		l.Cancel()
 		return l, err
 	}
-	l.server.logFrom = logFrom
 	return l, nil
 }

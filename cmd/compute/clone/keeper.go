@@ -13,6 +13,7 @@ import (
 
 	"everpage/pageapi/fusefs"
 	"everpage/wal/disk"
+	"everpage/wal/process"
 )
 
 // keeper manages one clone. Its goroutine is the only one that starts, stops or changes the clone.
@@ -72,7 +73,7 @@ type request struct {
 
 // exit reports that a process has exited. clean means with status 0.
 type exit struct {
-	of    *process
+	of    *process.Process
 	clean bool
 }
 
@@ -252,10 +253,10 @@ func (k *keeper) handle(ctx context.Context, r request) error {
 			k.keepLease(ctx) // which ends it
 			return nil
 		}
-		if !k.Mount.alive() {
+		if !k.Mount.Alive() {
 			return fmt.Errorf(`clone %q is not running: run "everpage clone start %s" first`, k.name, k.name)
 		}
-		k.Mount.signal(syscall.SIGUSR1)
+		k.Mount.Signal(syscall.SIGUSR1)
 		return nil
 	case keep:
 		if kind := k.clone.Kind(); kind != KindShared && kind != KindPrivate {
@@ -304,7 +305,7 @@ func (k *keeper) unused(ctx context.Context) bool {
 	if k.clone.policy().lifetime == withCommand && k.home.claimed(k.name) {
 		return k.abandoned() && k.home.checkNotFollowed(k.name) == nil
 	}
-	if k.used.IsZero() || (k.Server.alive() && connections(k.Server) > 0) {
+	if k.used.IsZero() || (k.Server.Alive() && connections(k.Server) > 0) {
 		k.used = time.Now()
 	}
 	idle := time.Since(k.used)
@@ -342,10 +343,10 @@ func (k *keeper) adopt(ctx context.Context) {
 		k.log.Warn("could not read processes.json; starting new processes", "error", err)
 	}
 	k.own(p.Mount, p.Server)
-	if k.Mount.alive() {
+	if k.Mount.Alive() {
 		k.watch(ctx, k.Mount)
 	}
-	if !k.Server.alive() {
+	if !k.Server.Alive() {
 		return
 	}
 	k.guardDisk(ctx, k.watch(ctx, k.Server), k.Server)
@@ -357,15 +358,15 @@ func (k *keeper) adopt(ctx context.Context) {
 }
 
 // watch reports the exit of a process to the keeper's goroutine. The returned context ends with the process or ctx.
-func (k *keeper) watch(ctx context.Context, p *process) context.Context {
+func (k *keeper) watch(ctx context.Context, p *process.Process) context.Context {
 	running, ended := context.WithCancel(ctx)
 	k.watched.Go(func() {
-		err := p.wait(ctx)
+		err := p.Wait(ctx)
 		if ended(); err != nil {
 			return
 		}
 		select {
-		case k.exits <- exit{p, p.reap()}:
+		case k.exits <- exit{p, p.Reap()}:
 		case <-ctx.Done():
 		}
 	})
@@ -373,7 +374,7 @@ func (k *keeper) watch(ctx context.Context, p *process) context.Context {
 }
 
 // own replaces the clone's processes. The exits of the previous ones are ignored from then on.
-func (k *keeper) own(mount, server *process) {
+func (k *keeper) own(mount, server *process.Process) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	k.processes = processes{Mount: mount, Server: server}
@@ -391,13 +392,13 @@ func (k *keeper) stop(ctx context.Context, how syscall.Signal, why error) error 
 
 // destroy shuts the clone down, releases its lease and deletes its files. Those of a mounted restore are elsewhere.
 func (k *keeper) destroy(ctx context.Context) error {
-	if k.Server.alive() {
-		k.Server.signal(syscall.SIGQUIT)
+	if k.Server.Alive() {
+		k.Server.Signal(syscall.SIGQUIT)
 	}
 	// Nothing has to become durable. A mount that is asked to exit would wait for its copies in other mount namespaces.
 	// It ends before the server, whose processes cannot exit while they wait for a page that no node serves.
-	if k.Mount.alive() {
-		k.Mount.signal(syscall.SIGKILL)
+	if k.Mount.Alive() {
+		k.Mount.Signal(syscall.SIGKILL)
 	}
 	if err := k.shutDown(ctx, syscall.SIGQUIT); err != nil {
 		return err
@@ -414,8 +415,8 @@ func (k *keeper) shutDown(ctx context.Context, how syscall.Signal) error {
 	if err := k.stopServer(ctx, how); err != nil {
 		return err
 	}
-	if k.Mount.alive() {
-		if err := k.Mount.end(ctx, stopPatience, syscall.SIGTERM); err != nil {
+	if k.Mount.Alive() {
+		if err := k.Mount.End(ctx, stopPatience, syscall.SIGTERM); err != nil {
 			return err
 		}
 	}
@@ -426,8 +427,8 @@ func (k *keeper) shutDown(ctx context.Context, how syscall.Signal) error {
 // stopServer ends the server with a signal, or kills it if that takes too long.
 func (k *keeper) stopServer(ctx context.Context, how syscall.Signal) error {
 	k.closeGates()
-	if k.Server.alive() {
-		if err := k.Server.end(ctx, stopPatience, how); err != nil {
+	if k.Server.Alive() {
+		if err := k.Server.End(ctx, stopPatience, how); err != nil {
 			return err
 		}
 	}

@@ -109,7 +109,7 @@ func (k *keeper) dropLease(ctx context.Context) {
 // endLease lets the page server remove what only this clone needed. If it does not answer the lease ends by itself.
 func (k *keeper) endLease(ctx context.Context) (ended bool) {
 	k.source.end()
-	if err := k.releaseMount(ctx); err != nil {
+	if err := k.home.releaseMount(ctx, k.clone); err != nil {
 		k.log.Warn("the mount's pages are still retained", "error", err)
 	}
 	l := k.clone.Lease

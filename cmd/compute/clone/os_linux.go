@@ -1,7 +1,6 @@
 package clone
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"net"
@@ -9,11 +8,10 @@ import (
 	"runtime"
 	"sync"
 	"syscall"
-	"time"
+
+	"everpage/wal/process"
 
 	"golang.org/x/sys/unix"
-
-	"everpage/wal/retry"
 )
 
 // dialOnOwnThread runs dial on a thread that ends with it, so that dial may change the thread's namespace or account.
@@ -64,7 +62,7 @@ func dialAs(a Account, socket string) (net.Conn, error) {
 }
 
 // peerOf is the process that listens at the other end of a connection.
-func peerOf(conn *net.UnixConn) (*process, error) {
+func peerOf(conn *net.UnixConn) (*process.Process, error) {
 	raw, err := conn.SyscallConn()
 	if err != nil {
 		return nil, err
@@ -73,43 +71,7 @@ func peerOf(conn *net.UnixConn) (*process, error) {
 	if cerr := raw.Control(func(fd uintptr) { peer, err = unix.GetsockoptUcred(int(fd), unix.SOL_SOCKET, unix.SO_PEERCRED) }); cerr != nil || err != nil {
 		return nil, errors.Join(cerr, err)
 	}
-	start, err := startOf(int(peer.Pid))
-	return &process{PID: int(peer.Pid), Start: start}, err
-}
-
-// wait returns when the process has exited, or with an error when ctx ends first. It occupies no thread.
-func (p *process) wait(ctx context.Context) error {
-	if p.waitPidfd(ctx) == nil {
-		return nil
-	}
-	for p.alive() { // pidfd_open requires Linux 5.3, and a seccomp profile may deny it
-		if err := retry.Sleep(ctx, exitPoll); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-const exitPoll = 100 * time.Millisecond
-
-func (p *process) waitPidfd(ctx context.Context) error {
-	fd, err := unix.PidfdOpen(p.PID, 0)
-	if err != nil {
-		return err
-	}
-	err = unix.SetNonblock(fd, true) // NewFile then adds it to the runtime's poller
-	f := os.NewFile(uintptr(fd), "pidfd")
-	defer f.Close()
-	if err != nil {
-		return err
-	}
-	raw, err := f.SyscallConn()
-	if err != nil {
-		return err
-	}
-	defer context.AfterFunc(ctx, func() { _ = f.SetReadDeadline(time.Now()) })()
-	// The descriptor becomes readable at the exit. alive also detects that the ID was reused before it was opened.
-	return raw.Read(func(uintptr) bool { return !p.alive() })
+	return process.Find(int(peer.Pid))
 }
 
 // openPath opens a file without accessing it.

@@ -1,17 +1,13 @@
 package clone
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"log/slog"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
-	"syscall"
 	"testing"
-	"time"
 )
 
 // storeClone creates the directories of a clone "a" whose clone.json has these fields.
@@ -183,38 +179,6 @@ func TestFailedMountIsReported(t *testing.T) {
 	says(t, k.submit(t.Context(), request{verb: start}), "could not mount", "no such device")
 	if err := k.submit(t.Context(), request{verb: remove}); err != nil {
 		t.Error(err)
-	}
-}
-
-func TestWaitForProcess(t *testing.T) {
-	cmd := exec.CommandContext(t.Context(), "sleep", "3600")
-	if err := cmd.Start(); err != nil {
-		t.Fatal(err)
-	}
-	p, err := started(cmd)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer p.reap()
-	defer p.kill()
-
-	if err := (&process{PID: p.PID, Start: 1}).wait(t.Context()); err != nil {
-		t.Errorf("waiting for an earlier process with the same ID: %v", err)
-	}
-	short, cancel := context.WithTimeout(t.Context(), 10*time.Millisecond)
-	defer cancel()
-	if err := p.wait(short); !errors.Is(err, context.DeadlineExceeded) {
-		t.Errorf("waiting for a running process: %v", err)
-	}
-	checks := 0
-	err = p.await(t.Context(), func() bool {
-		if checks++; checks == 5 {
-			p.signal(syscall.SIGTERM)
-		}
-		return false
-	})
-	if !errors.Is(err, errExited) || checks < 5 {
-		t.Errorf("after %d checks: %v", checks, err)
 	}
 }
 

@@ -84,13 +84,13 @@ func (c *Clone) register(ctx context.Context, client *pageapi.Client, home Home,
 	c.MountID = cmp.Or(c.MountID, rand.Text())
 	origin.Limit = c.Disk
 	origin.Registration = &overlay.Registration{
-		ID: c.MountID, Holder: c.holder(), Role: string(role), MaxWAL: c.wal.max, KeepsLimit: c.KeepsLimit, Disposable: c.disposable,
+		ID: c.MountID, Holder: c.holder(), Role: string(role), MaxWAL: c.wal.max, Stored: c.Stored,
 	}
 	if role == pageapi.MountBranch { // its epoch retains the origin, and it should wake quickly
 		return nil
 	}
 	m := c.registration()
-	m.Role, m.History = role, role == pageapi.MountStandby || c.KeepsLimit
+	m.Role, m.History = role, role == pageapi.MountStandby || c.Mode().EvictsAsPrimary()
 	m.Timeline = tree.Timeline
 	m.RemoteBytes, m.TotalBytes, m.LimitBytes = tree.Bytes, tree.Bytes, c.Disk
 	return client.ReportMount(ctx, m)
@@ -98,7 +98,7 @@ func (c *Clone) register(ctx context.Context, client *pageapi.Client, home Home,
 
 // registration identifies a registered mount.
 func (c *Clone) registration() pageapi.Mount {
-	return pageapi.Mount{ID: c.MountID, Holder: c.holder(), Pos: pageapi.Position{Branch: c.Branch, LSN: c.LSN}, KeepsLimit: c.KeepsLimit}
+	return pageapi.Mount{ID: c.MountID, Holder: c.holder(), Pos: pageapi.Position{Branch: c.Branch, LSN: c.LSN}, Mode: c.Mode()}
 }
 
 // unregister undoes register after a creation has failed. If no node responds, doctor reports the silent mount.
@@ -109,30 +109,6 @@ func (c *Clone) unregister(ctx context.Context, client *pageapi.Client) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), leaseWait)
 	defer cancel()
 	_ = client.ReleaseMount(ctx, c.registration())
-}
-
-// releaseMount ends the registration of a mount whose process has exited, unless that may belong to another directory.
-func (k *keeper) releaseMount(ctx context.Context) error {
-	status := k.home.mountStatus(k.name)
-	if k.clone.MountID == "" || status.Released || status.Recognition == Refused {
-		return nil
-	}
-	var kept uint64
-	err := k.withPages(ctx, func(ctx context.Context, client *pageapi.Client) (err error) {
-		if status.Recognition == Original {
-			return client.ReleaseMount(ctx, k.clone.registration())
-		}
-		kept, err = client.ReleasePossibleCopy(ctx, k.clone.registration())
-		return err
-	})
-	if err != nil {
-		return fmt.Errorf(`could not release its pages in the cluster (%w); "everpage doctor" will show how to end the lease`, err)
-	}
-	if kept != 0 {
-		return errors.New("its pages stay retained, because the nodes cannot tell it from a copy of their primary; if it is none, run: " +
-			hint.For(k.clone.named(), fmt.Sprintf("everpage retention end-lease %d --force", kept)))
-	}
-	return MountStatus{Released: true}.Write(k.home.data(k.name))
 }
 
 // walSizes are the settings that decide how much WAL a server keeps, in bytes.
@@ -282,4 +258,28 @@ func SmallStandbySettings(major pg.Major) [][2]string {
 		return nil
 	}
 	return [][2]string{{"recovery_prefetch", "off"}}
+}
+
+// releaseMount ends the registration of a mount whose process has exited, unless that may belong to another directory.
+func (h Home) releaseMount(ctx context.Context, c *Clone) error {
+	status := h.mountStatus(c.Name)
+	if c.MountID == "" || status.Released || status.Recognition == Refused {
+		return nil
+	}
+	var kept uint64
+	err := h.withPages(ctx, c, func(ctx context.Context, client *pageapi.Client) (err error) {
+		if status.Recognition == Original {
+			return client.ReleaseMount(ctx, c.registration())
+		}
+		kept, err = client.ReleasePossibleCopy(ctx, c.registration())
+		return err
+	})
+	if err != nil {
+		return fmt.Errorf(`could not release its pages in the cluster (%w); "everpage doctor" will show how to end the lease`, err)
+	}
+	if kept != 0 {
+		return errors.New("its pages stay retained, because the nodes cannot tell it from a copy of their primary; if it is none, run: " +
+			hint.For(c.named(), fmt.Sprintf("everpage retention end-lease %d --force", kept)))
+	}
+	return MountStatus{Released: true}.Write(h.data(c.Name))
 }

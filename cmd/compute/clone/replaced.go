@@ -1,20 +1,17 @@
 package clone
 
 import (
-	"bytes"
 	"context"
 	"fmt"
-	"os"
-	"slices"
-	"strconv"
-	"strings"
 	"syscall"
 	"time"
 
+	"everpage/cmd/compute/postmaster"
 	"everpage/cmd/internal/hint"
 	"everpage/pageapi"
 	"everpage/pageapi/overlay"
 	"everpage/wal/pg"
+	"everpage/wal/process"
 )
 
 // This file keeps clients away from a mounted primary that a take-over has replaced. It would answer with old rows, and
@@ -41,7 +38,7 @@ func (h Home) isReplaced(ctx context.Context, c *Clone) bool {
 	if control.State == pg.DBInArchiveRecovery || control.State == pg.DBShutdownedInRecovery {
 		return false
 	}
-	p := pageapi.MountedPrimary{SystemID: control.SystemID, Timeline: max(control.Copy.Timeline, control.MinRecoveryTimeline), KeepsLimit: c.KeepsLimit}
+	p := pageapi.MountedPrimary{SystemID: control.SystemID, Timeline: max(control.Copy.Timeline, control.MinRecoveryTimeline), Mode: c.Mode()}
 	var standing pageapi.MountStanding
 	ctx, cancel := context.WithTimeout(ctx, standingWait)
 	defer cancel()
@@ -79,7 +76,7 @@ func (h Home) CheckStanding(ctx context.Context, c *Clone, allow bool) (warning 
 type PrimaryStopper struct {
 	overlay string
 	clone   *Clone
-	handled []byte // the last postmaster.pid that needs no further attention
+	handled postmaster.State // the last postmaster.pid that needs no further attention
 }
 
 // NewPrimaryStopper is for the process that serves the mount with an ID.
@@ -90,15 +87,14 @@ func NewPrimaryStopper(overlayDir, mountPoint, id string) *PrimaryStopper {
 // Stop orders an immediate shutdown, so that no waiting commit returns. It returns the postmaster, or 0 if there is no new one.
 // It leaves alone a standby, a server that the user has allowed, and the single-user mode in which pg_rewind runs one.
 func (s *PrimaryStopper) Stop() (pid int) {
-	content, err := overlay.ReadPIDFile(s.overlay)
-	if err != nil || bytes.Equal(content, s.handled) || overlay.StartsInRecovery(s.overlay) || overlay.ReplacedAllowed(s.overlay) {
+	state := postmaster.PIDFileIn(s.overlay).Read()
+	if state.PID <= 0 || state == s.handled || overlay.StartsInRecovery(s.overlay) || overlay.ReplacedAllowed(s.overlay) {
 		return 0
 	}
-	s.handled = content
-	postmaster, _, _ := strings.Cut(string(content), "\n")
+	s.handled = state
 	for _, p := range s.clone.serverProcesses() {
-		if innermostPID(p.PID) == postmaster {
-			p.signal(syscall.SIGQUIT)
+		if innermostPID(p.PID) == state.PID {
+			p.Signal(syscall.SIGQUIT)
 			return p.PID
 		}
 	}
@@ -106,12 +102,10 @@ func (s *PrimaryStopper) Stop() (pid int) {
 }
 
 // innermostPID returns the number by which a process knows itself, which differs in a container.
-func innermostPID(pid int) string {
-	status, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid)) // it may have exited
-	for line := range strings.Lines(string(status)) {
-		if fields := strings.Fields(line); slices.Index(fields, "NSpid:") == 0 {
-			return fields[len(fields)-1]
-		}
+func innermostPID(pid int) int {
+	status, _ := process.Status(pid) // it may have exited
+	if len(status.NSpids) == 0 {
+		return pid
 	}
-	return strconv.Itoa(pid)
+	return int(status.NSpids[len(status.NSpids)-1])
 }

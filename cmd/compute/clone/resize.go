@@ -3,6 +3,7 @@ package clone
 import (
 	"context"
 	"fmt"
+	"io"
 	"os"
 	"path/filepath"
 	"syscall"
@@ -23,7 +24,7 @@ const (
 
 // Resize changes the limit of a restore that is mounted, and returns once its mount has applied that. With the limit 0 it
 // fetches all pages. Any other fails with overlay.ErrNoEviction if the restore has no limit.
-func (c *Client) Resize(ctx context.Context, entry *Clone, limit int64) error {
+func (h Home) Resize(ctx context.Context, entry *Clone, limit int64, warnings io.Writer) error {
 	ctx, cancel := context.WithTimeout(ctx, resizePatience)
 	defer cancel()
 	current, err := overlay.ReadLimit(OverlayOf(entry.Dir))
@@ -34,14 +35,14 @@ func (c *Client) Resize(ctx context.Context, entry *Clone, limit int64) error {
 		return overlay.ErrNoEviction
 	}
 	if limit != current {
-		if err := c.checkResize(ctx, entry, current, limit); err != nil {
+		if err := h.checkResize(ctx, entry, current, limit, warnings); err != nil {
 			return err
 		}
 		if err := overlay.SetLimit(OverlayOf(entry.Dir), entry.Account.UID, limit); err != nil {
 			return fmt.Errorf("could not change the limit of %s: %w", entry.Dir, err)
 		}
 	}
-	for !c.hasApplied(entry, limit) {
+	for !h.hasApplied(entry, limit) {
 		if retry.Sleep(ctx, resizePoll) != nil {
 			return fmt.Errorf("the limit of %s is recorded, but its mount has not confirmed it; repeat the command, or %s", entry.Dir, entry.restartAdvice())
 		}
@@ -53,22 +54,22 @@ func (c *Clone) restartAdvice() string {
 	return fmt.Sprintf(`restart the mount: stop the server, run "umount %s", and repeat this command`, hint.Quote(c.Dir))
 }
 
-func (c *Client) hasApplied(entry *Clone, limit int64) bool {
+func (h Home) hasApplied(entry *Clone, limit int64) bool {
 	if limit > 0 {
-		return c.home.mountStatus(entry.Name).LimitBytes == limit
+		return h.mountStatus(entry.Name).LimitBytes == limit
 	}
 	base, err := overlay.ReadBase(OverlayOf(entry.Dir))
 	return entry.Disk == 0 || (err == nil && base.Final)
 }
 
 // checkResize refuses a limit that the mount, the server or the disk cannot meet.
-func (c *Client) checkResize(ctx context.Context, entry *Clone, current, limit int64) error {
-	status := c.home.mountStatus(entry.Name)
+func (h Home) checkResize(ctx context.Context, entry *Clone, current, limit int64, warnings io.Writer) error {
+	status := h.mountStatus(entry.Name)
 	for status.LimitBytes == 0 { // it may have just started
 		if retry.Sleep(ctx, resizePoll) != nil {
 			return fmt.Errorf("the limit of %s is unchanged, because its mount does not respond; %s", entry.Dir, entry.restartAdvice())
 		}
-		status = c.home.mountStatus(entry.Name)
+		status = h.mountStatus(entry.Name)
 	}
 	return entry.owner().Do(func() error {
 		settings, err := presentSettings(OverlayOf(entry.Dir))
@@ -80,25 +81,25 @@ func (c *Client) checkResize(ctx context.Context, entry *Clone, current, limit i
 			return entry.checkRoomForAll(status, wal)
 		}
 		if limit > current {
-			return c.checkRaise(entry, status, limit, settings)
+			return entry.checkRaise(status, limit, settings, warnings)
 		}
 		if err := wal.checkLimit(limit); err != nil {
 			return err
 		}
 		if wal.keep > limit/4 {
-			fmt.Fprintf(c.Warnings, "warning: wal_keep_size takes %s of the limit; to reduce it, run: %s\n", pg.PrettySize(wal.keep), setWALKeepSize(limit))
+			fmt.Fprintf(warnings, "warning: wal_keep_size takes %s of the limit; to reduce it, run: %s\n", pg.PrettySize(wal.keep), setWALKeepSize(limit))
 		}
 		return nil
 	})
 }
 
 // checkRaise only warns of settings that do not fit, because they fit the present limit even less.
-func (c *Client) checkRaise(entry *Clone, status MountStatus, limit int64, settings map[string]string) error {
-	if err := entry.checkRoomForLimit(status, limit); err != nil {
+func (c *Clone) checkRaise(status MountStatus, limit int64, settings map[string]string, warnings io.Writer) error {
+	if err := c.checkRoomForLimit(status, limit); err != nil {
 		return err
 	}
 	if warning := LimitWarning(limit, settings); warning != "" {
-		fmt.Fprintln(c.Warnings, "warning:", warning)
+		fmt.Fprintln(warnings, "warning:", warning)
 	}
 	return nil
 }

@@ -2,6 +2,7 @@ package clone
 
 import (
 	"context"
+	"io"
 	"os"
 	"path/filepath"
 	"strings"
@@ -39,7 +40,7 @@ func TestResizeRefusals(t *testing.T) {
 	h, c := storeRestore(t)
 	expired, cancel := context.WithCancel(t.Context())
 	cancel()
-	says(t, (&Client{home: h}).checkResize(expired, c, 1<<30, 0), "does not respond")
+	says(t, h.checkResize(expired, c, 1<<30, 0, io.Discard), "does not respond")
 	says(t, c.checkRoomForAll(MountStatus{RemoteBytes: 1 << 60}, walSizes{}), "not enough disk space for all pages")
 	says(t, c.checkRoomForLimit(MountStatus{}, 1<<60), "not enough disk space")
 	if err := c.checkRoomForLimit(MountStatus{UsedBytes: 1 << 60}, 1<<60); err != nil {
@@ -58,12 +59,11 @@ func TestRaiseOnlyWarnsOfWALSettings(t *testing.T) {
 		t.Fatal(err)
 	}
 	var warnings strings.Builder
-	client := &Client{home: h, Warnings: &warnings}
-	err := client.checkResize(t.Context(), c, 96<<20, 200<<20)
+	err := h.checkResize(t.Context(), c, 96<<20, 200<<20, &warnings)
 	if err != nil || !strings.Contains(warnings.String(), "max_wal_size = '34MB'; SELECT") {
 		t.Errorf("got %v, with the warnings %q", err, warnings.String())
 	}
-	says(t, client.checkResize(t.Context(), c, 96<<20, 90<<20), "too small")
+	says(t, h.checkResize(t.Context(), c, 96<<20, 90<<20, &warnings), "too small")
 }
 
 func TestWALSettingsAreMadeToFit(t *testing.T) {

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"everpage/cluster/link"
+	"everpage/cluster/mountmode"
 	"everpage/cmd/internal/hint"
 	"everpage/pageapi"
 	"everpage/pageapi/datadir"
@@ -45,10 +46,7 @@ type Restore struct {
 	Access  link.Access
 	Role    pageapi.MountRole
 	Disk    int64 // its limit; 0: all pages are fetched
-	// KeepsLimit says that Disk applies even while its server is a primary.
-	KeepsLimit bool
-	// Disposable says that it syncs nothing, and cannot be mounted after a crash. See overlay.Seal.
-	Disposable bool
+	Mode    mountmode.Mode
 	// MountID is the ID to register it under. If it is empty, a random one is chosen.
 	MountID string
 	// Reclaimable is the size of a predecessor on the same file system, which is deleted once this one is followed.
@@ -87,7 +85,7 @@ func checkRenamable(dir string) error {
 func (r Restore) entry() *Clone {
 	return &Clone{
 		Name: restoreName(r.Dir), Dir: r.Dir, Phase: Ready, Created: time.Now().Truncate(time.Second), Mounted: true,
-		Servers: r.Servers, Access: r.Access, Account: r.Account, Disk: r.Disk, KeepsLimit: r.KeepsLimit,
+		Servers: r.Servers, Access: r.Access, Account: r.Account, Disk: r.Disk, Stored: r.Mode.Stored(),
 	}
 }
 
@@ -97,7 +95,6 @@ func (r Restore) entryOf(tree *datadir.Tree) *Clone {
 	entry.wal = walSizesOf(tree.Settings)
 	entry.MountID = r.MountID
 	entry.reclaimable = r.Reclaimable
-	entry.disposable = r.Disposable
 	return entry
 }
 
@@ -115,24 +112,14 @@ func (c *Client) PrepareRestore(ctx context.Context, r Restore, tree *datadir.Tr
 // MountRestore writes the overlay of a tree of a lineage and mounts it. It returns the registration once a server can
 // start. After an error nothing is left but empty directories.
 func (c *Client) MountRestore(ctx context.Context, pages *pageapi.Client, r Restore, lineage uint32, tree *datadir.Tree) (pageapi.Mount, error) {
-	entry := r.entryOf(tree)
-	entry.Source = cmp.Or(pages.Source(), pageapi.DefaultSource)
-	entry.Branch, entry.LSN, entry.Major, entry.Timeline = lineage, tree.At, tree.Major, tree.Timeline
-	if err := entry.prepareRestore(tree); err != nil {
+	if err := c.replaceOutdated(ctx); err != nil {
 		return pageapi.Mount{}, err
 	}
-	lock, err := c.makeEntry(ctx, entry)
+	entry, lock, err := c.home.createRestore(ctx, pages, r, lineage, tree)
 	if err != nil {
 		return pageapi.Mount{}, err
 	}
 	defer lock.Close()
-	if err := datadir.CheckEmpty(OverlayOf(r.Dir)); err != nil { // a concurrent command was faster
-		return pageapi.Mount{}, errors.Join(err, c.home.removeFiles(entry.Name))
-	}
-	if err := entry.writeRestore(ctx, pages, c.home, r.Role, tree); err != nil {
-		entry.unregister(ctx, pages)
-		return pageapi.Mount{}, errors.Join(err, c.home.removeFiles(entry.Name), entry.deleteUnused())
-	}
 	if _, err := c.one(ctx, entry.Name, start); err != nil {
 		if _, undoErr := c.one(context.WithoutCancel(ctx), entry.Name, abandon); undoErr != nil {
 			return pageapi.Mount{}, errors.Join(err, undoErr)
@@ -140,6 +127,27 @@ func (c *Client) MountRestore(ctx context.Context, pages *pageapi.Client, r Rest
 		return pageapi.Mount{}, errors.Join(err, entry.deleteUnused())
 	}
 	return entry.registration(), nil
+}
+
+// createRestore writes the overlay and the entry of a restore. The caller closes the lock once it has mounted that.
+func (h Home) createRestore(ctx context.Context, pages *pageapi.Client, r Restore, lineage uint32, tree *datadir.Tree) (_ *Clone, lock *os.File, err error) {
+	entry := r.entryOf(tree)
+	entry.Source = cmp.Or(pages.Source(), pageapi.DefaultSource)
+	entry.Branch, entry.LSN, entry.Major, entry.Timeline = lineage, tree.At, tree.Major, tree.Timeline
+	if err := entry.prepareRestore(tree); err != nil {
+		return nil, nil, err
+	}
+	if lock, err = h.makeEntry(entry); err != nil {
+		return nil, nil, err
+	}
+	if err := datadir.CheckEmpty(OverlayOf(r.Dir)); err != nil { // a concurrent command was faster
+		return nil, nil, errors.Join(err, h.removeFiles(entry.Name), lock.Close())
+	}
+	if err := entry.writeRestore(ctx, pages, h, r.Role, tree); err != nil {
+		entry.unregister(ctx, pages)
+		return nil, nil, errors.Join(err, h.removeFiles(entry.Name), entry.deleteUnused(), lock.Close())
+	}
+	return entry, lock, nil
 }
 
 // prepareRestore checks the locations and their space, and creates the mount point.
@@ -166,36 +174,13 @@ func (c *Clone) prepareRestore(tree *datadir.Tree) error {
 	return c.owner().Do(func() error { return c.checkDisk(c.Dir) })
 }
 
-// makeEntry creates the directory of a restore's entry, without clone.json, or takes over one that an interrupted command
-// has left. Other commands cannot do the same until the returned file is closed.
-func (c *Client) makeEntry(ctx context.Context, entry *Clone) (*os.File, error) {
-	if err := c.replaceOutdated(ctx); err != nil {
-		return nil, err
-	}
-	if err := makePassable(c.home.dir(entry.Name)); err != nil && !errors.Is(err, fs.ErrExist) {
-		return nil, err
-	}
-	lock, err := os.Open(c.home.dir(entry.Name))
-	if err != nil {
-		return nil, err
-	}
-	lockErr := syscall.Flock(int(lock.Fd()), syscall.LOCK_EX|syscall.LOCK_NB)
-	if _, err := c.home.Get(entry.Name); lockErr != nil || !errors.Is(err, errUnfinished) {
-		return nil, errors.Join(fmt.Errorf("another command is mounting %s", entry.Dir), lock.Close())
-	}
-	if err := os.Symlink(OverlayOf(entry.Dir), c.home.data(entry.Name)); err != nil && !errors.Is(err, fs.ErrExist) {
-		return nil, errors.Join(err, lock.Close())
-	}
-	return lock, nil
-}
-
 // writeRestore makes the overlay durable unless it is disposable, and then the entry.
 func (c *Clone) writeRestore(ctx context.Context, pages *pageapi.Client, home Home, role pageapi.MountRole, tree *datadir.Tree) error {
 	origin := overlay.Origin{Servers: c.Servers, Access: c.Access, Source: c.Source, Branch: c.Branch, Wait: new(time.Duration(0))}
 	if err := c.register(ctx, pages, home, role, tree, &origin); err != nil {
 		return err
 	}
-	if c.KeepsLimit && role == pageapi.MountStandby {
+	if c.Mode().EvictsAsPrimary() && role == pageapi.MountStandby {
 		if err := c.requireStored(ctx, pages); err != nil {
 			return err
 		}
@@ -203,7 +188,7 @@ func (c *Clone) writeRestore(ctx context.Context, pages *pageapi.Client, home Ho
 	if err := overlay.Create(ctx, tree, origin, OverlayOf(c.Dir), c.owner()); err != nil {
 		return err
 	}
-	if c.disposable {
+	if !c.Mode().Syncs() {
 		return home.putEntry(c)
 	}
 	for _, dir := range append([]string{OverlayOf(c.Dir)}, c.Tablespaces...) {
@@ -288,40 +273,6 @@ func (c *Clone) removeMarker() error {
 // ErrNotMounted indicates that a directory is not a mounted restore, or no longer.
 var ErrNotMounted = errors.New("is not a mounted restore")
 
-// FindRestore returns the name of the mounted restore at r.Dir. If the home has lost the entry, as when a disk is moved to
-// another machine or container, it is made again from the overlay, with the account and the nodes of r.
-func (c *Client) FindRestore(ctx context.Context, r Restore) (name string, err error) {
-	entry := r.entry()
-	if _, err := c.home.Get(entry.Name); err == nil {
-		return entry.Name, c.replaceOutdated(ctx)
-	}
-	if err := r.checkUnsupervised(); err != nil {
-		return "", err
-	}
-	origin, err := overlay.ReadOrigin(OverlayOf(r.Dir))
-	if err != nil {
-		return "", err
-	}
-	if origin.Registration == nil {
-		return "", fmt.Errorf("%s belongs to a clone", OverlayOf(r.Dir))
-	}
-	entry.Source, entry.Branch, entry.LSN, entry.Major = origin.Source, origin.Branch, origin.LSN, origin.Major
-	entry.MountID, entry.Disk = origin.Registration.ID, origin.Limit
-	entry.KeepsLimit = origin.Registration.KeepsLimit
-	entry.Tablespaces = slices.Sorted(maps.Values(origin.Tablespaces))
-	entry.Servers = slices.Concat(r.Servers, origin.Servers)
-	entry.Access = cmp.Or(r.Access, origin.Access)
-	lock, err := c.makeEntry(ctx, entry)
-	if err != nil {
-		return "", err
-	}
-	defer lock.Close()
-	if err := entry.firstSource().write(c.home.dir(entry.Name)); err != nil {
-		return "", err
-	}
-	return entry.Name, c.home.putEntry(entry)
-}
-
 // checkUnsupervised fails unless there is a restore that no other supervisor looks after.
 func (r Restore) checkUnsupervised() error {
 	other, err := overlay.SupervisorOf(OverlayOf(r.Dir), r.Account.UID)
@@ -381,4 +332,66 @@ func (c *Client) FindEmptied(dir string) (*Clone, error) {
 
 func mountedAlready(dir string) error {
 	return fmt.Errorf(`%s is a mounted restore already: "everpage restore %s --remount" mounts it, and "everpage restore %[2]s --unmount --force" gives it up`, dir, hint.Quote(dir))
+}
+
+// makeEntry creates the directory of a restore's entry, without clone.json, or takes over one that an interrupted command
+// has left. Other commands cannot do the same until the returned file is closed.
+func (h Home) makeEntry(entry *Clone) (*os.File, error) {
+	if err := makePassable(h.dir(entry.Name)); err != nil && !errors.Is(err, fs.ErrExist) {
+		return nil, err
+	}
+	lock, err := os.Open(h.dir(entry.Name))
+	if err != nil {
+		return nil, err
+	}
+	lockErr := syscall.Flock(int(lock.Fd()), syscall.LOCK_EX|syscall.LOCK_NB)
+	if _, err := h.Get(entry.Name); lockErr != nil || !errors.Is(err, errUnfinished) {
+		return nil, errors.Join(fmt.Errorf("another command is mounting %s", entry.Dir), lock.Close())
+	}
+	if err := os.Symlink(OverlayOf(entry.Dir), h.data(entry.Name)); err != nil && !errors.Is(err, fs.ErrExist) {
+		return nil, errors.Join(err, lock.Close())
+	}
+	return lock, nil
+}
+
+// FindRestore returns the name of the mounted restore at r.Dir. If the home has lost the entry, as when a disk is moved to
+// another machine or container, it is made again from the overlay, with the account and the nodes of r.
+func (c *Client) FindRestore(ctx context.Context, r Restore) (name string, err error) {
+	entry, err := c.home.findRestore(r)
+	if err != nil {
+		return "", err
+	}
+	return entry.Name, c.replaceOutdated(ctx)
+}
+
+func (h Home) findRestore(r Restore) (*Clone, error) {
+	entry := r.entry()
+	if stored, err := h.Get(entry.Name); err == nil {
+		return stored, nil
+	}
+	if err := r.checkUnsupervised(); err != nil {
+		return nil, err
+	}
+	origin, err := overlay.ReadOrigin(OverlayOf(r.Dir))
+	if err != nil {
+		return nil, err
+	}
+	if origin.Registration == nil {
+		return nil, fmt.Errorf("%s belongs to a clone", OverlayOf(r.Dir))
+	}
+	entry.Source, entry.Branch, entry.LSN, entry.Major = origin.Source, origin.Branch, origin.LSN, origin.Major
+	entry.MountID, entry.Disk = origin.Registration.ID, origin.Limit
+	entry.Stored = origin.Registration.Stored
+	entry.Tablespaces = slices.Sorted(maps.Values(origin.Tablespaces))
+	entry.Servers = slices.Concat(r.Servers, origin.Servers)
+	entry.Access = cmp.Or(r.Access, origin.Access)
+	lock, err := h.makeEntry(entry)
+	if err != nil {
+		return nil, err
+	}
+	defer lock.Close()
+	if err := entry.firstSource().write(h.dir(entry.Name)); err != nil {
+		return nil, err
+	}
+	return entry, h.putEntry(entry)
 }

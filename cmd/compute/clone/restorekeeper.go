@@ -8,16 +8,16 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"strconv"
-	"strings"
 	"syscall"
 	"time"
 
+	"everpage/cmd/compute/postmaster"
 	"everpage/cmd/internal/hint"
 	"everpage/pageapi/fusefs"
 	"everpage/pageapi/overlay"
 	"everpage/wal/disk"
 	"everpage/wal/pg"
+	"everpage/wal/process"
 	"everpage/wal/retry"
 )
 
@@ -30,26 +30,17 @@ const unmountPatience = 3 * time.Second
 // ordinary directory instead, which ends in phaseRemoving.
 func (k *keeper) startRestore(ctx, life context.Context) error {
 	c := k.clone
-	if !k.Mount.alive() {
+	if !k.Mount.Alive() {
 		if err := c.clearRestore(ctx); err != nil {
 			return err
 		}
-		if err := k.home.pidFile(k.name).removeTorn(); err != nil {
+		if err := k.home.pidFile(k.name).RemoveTorn(); err != nil {
 			return err
 		}
 		if c.hasAllPages() && checkRenamable(c.Dir) == nil {
 			return k.endRestore(life)
 		}
-		if !c.hasOverlay() {
-			return fmt.Errorf("could not mount %s: its data is not in %s; check that the file system is mounted", c.Dir, OverlayOf(c.Dir))
-		}
-		if overlay.Disposed(OverlayOf(c.Dir)) {
-			return fmt.Errorf("could not mount %s: %w", c.Dir, overlay.ErrDisposed)
-		}
-		if err := c.checkMountPoint(); err != nil {
-			return err
-		}
-		if err := c.placeMarker(k.home); err != nil {
+		if err := c.prepareMountPoint(k.home); err != nil {
 			return err
 		}
 		if err := k.launchMount(life); err != nil {
@@ -62,10 +53,24 @@ func (k *keeper) startRestore(ctx, life context.Context) error {
 	return k.enter(phaseRunning, nil)
 }
 
+// prepareMountPoint fails unless the overlay can be mounted.
+func (c *Clone) prepareMountPoint(h Home) error {
+	if !c.hasOverlay() {
+		return fmt.Errorf("could not mount %s: its data is not in %s; check that the file system is mounted", c.Dir, OverlayOf(c.Dir))
+	}
+	if overlay.Disposed(OverlayOf(c.Dir)) {
+		return fmt.Errorf("could not mount %s: %w", c.Dir, overlay.ErrDisposed)
+	}
+	if err := c.checkMountPoint(); err != nil {
+		return err
+	}
+	return c.placeMarker(h)
+}
+
 // remount makes sure that the directory is available. After an unmount from outside, the mount process goes on for as
 // long as files are open in it.
 func (k *keeper) remount(ctx context.Context) error {
-	if point := k.clone.unmountedPoint(); point != "" && k.Mount.alive() {
+	if point := k.clone.unmountedPoint(); point != "" && k.Mount.Alive() {
 		if servers := k.clone.serverProcesses(); len(servers) > 0 {
 			return fmt.Errorf("%s was unmounted under a running server (process %d): stop the server, by SIGINT to its postmaster if pg_ctl cannot find it, "+
 				"and it is mounted again", point, servers[0].PID)
@@ -74,7 +79,7 @@ func (k *keeper) remount(ctx context.Context) error {
 			return err
 		}
 	}
-	if !k.Mount.alive() { // its exit may not have been handled yet
+	if !k.Mount.Alive() { // its exit may not have been handled yet
 		if err := k.exited(exit{of: k.Mount}); err != nil {
 			return err
 		}
@@ -122,13 +127,13 @@ func (k *keeper) handleRestore(ctx context.Context, v verb) error {
 //   - Nothing is. The process is syncing, or serves idle copies of the mounts in other namespaces, and can be killed.
 func (k *keeper) endMount(ctx context.Context) error {
 	c := k.clone
-	if err := c.checkUnused(); err != nil || !k.Mount.alive() {
+	if err := c.checkUnused(); err != nil || !k.Mount.Alive() {
 		return err
 	}
-	k.Mount.signal(syscall.SIGTERM)
+	k.Mount.Signal(syscall.SIGTERM)
 	short, cancel := context.WithTimeout(ctx, unmountPatience)
 	defer cancel()
-	if err := k.Mount.wait(short); err == nil || ctx.Err() != nil {
+	if err := k.Mount.Wait(short); err == nil || ctx.Err() != nil {
 		return err
 	}
 	if err := c.checkUnused(); err != nil {
@@ -138,8 +143,8 @@ func (k *keeper) endMount(ctx context.Context) error {
 		return fmt.Errorf(`cannot unmount %s while a process of another account or container uses it or its tablespaces: "fuser -m" finds it as root. `+
 			"The mount restarts once it is unused, so end that process and repeat the command before you start the server", c.Dir)
 	}
-	k.Mount.kill()
-	return k.Mount.wait(ctx)
+	k.Mount.Kill()
+	return k.Mount.Wait(ctx)
 }
 
 func (k *keeper) incompleteError() error {
@@ -185,7 +190,7 @@ func (k *keeper) endRestore(ctx context.Context) error {
 	}
 	k.source.end()
 	if unreleased == nil {
-		unreleased = k.releaseMount(ctx)
+		unreleased = k.home.releaseMount(ctx, k.clone)
 	}
 	if unreleased != nil {
 		k.log.Warn("the directory is no longer supervised", "dir", c.Dir, "problem", unreleased)
@@ -198,7 +203,7 @@ func (k *keeper) endRestore(ctx context.Context) error {
 // abandonedPrimaryNotes says how to go on without a small primary. Giving it up is not refused: the nodes have the database,
 // and its disk may be needed for the successor.
 func (k *keeper) abandonedPrimaryNotes(ctx context.Context) []string {
-	if !k.clone.KeepsLimit || k.home.mountStatus(k.name).Recognition == Refused || k.home.checkNotFollowed(k.name) == nil {
+	if !k.clone.Mode().EvictsAsPrimary() || k.home.mountStatus(k.name).Recognition == Refused || k.home.checkNotFollowed(k.name) == nil {
 		return nil
 	}
 	if k.home.isReplaced(ctx, k.clone) {
@@ -277,10 +282,10 @@ func (c *Clone) clearRestore(ctx context.Context) error {
 func (c *Clone) killServers(ctx context.Context) error {
 	for servers := c.serverProcesses(); len(servers) > 0; servers = c.serverProcesses() {
 		for _, p := range servers {
-			p.signal(syscall.SIGKILL)
+			p.Signal(syscall.SIGKILL)
 		}
 		for _, p := range servers {
-			if err := p.wait(ctx); err != nil {
+			if err := p.Wait(ctx); err != nil {
 				return err
 			}
 		}
@@ -292,26 +297,24 @@ func (c *Clone) killServers(ctx context.Context) error {
 
 // exitedPostmaster returns the process in postmaster.pid if it has ended by itself, but still exists. A postmaster can panic
 // over the loss of its mount before it is killed.
-func (c *Clone) exitedPostmaster() []*process {
-	content, _ := overlay.ReadPIDFile(OverlayOf(c.Dir)) // a clean shutdown removes it
-	line, _, _ := strings.Cut(string(content), "\n")
-	pid, err := strconv.Atoi(line)
-	if err != nil || pid <= 0 {
+func (c *Clone) exitedPostmaster() []*process.Process {
+	pid := postmaster.PIDFileIn(OverlayOf(c.Dir)).Read().PID
+	if pid <= 0 {
 		return nil
 	}
 	if _, err := os.Readlink(fmt.Sprintf("/proc/%d/cwd", pid)); !errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
-	return []*process{{PID: pid}}
+	return []*process.Process{{PID: pid}}
 }
 
 // awaitReaped gives the parents of killed processes a moment. A new postmaster takes a zombie for a running server.
-func awaitReaped(ctx context.Context, killed []*process) {
+func awaitReaped(ctx context.Context, killed []*process.Process) {
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
 	defer cancel()
 	for _, p := range killed {
 		for syscall.Kill(p.PID, 0) == nil && ctx.Err() == nil {
-			_ = retry.Sleep(ctx, 10*readyPoll)
+			_ = retry.Sleep(ctx, 10*process.ReadyPoll)
 		}
 	}
 }

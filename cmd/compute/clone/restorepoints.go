@@ -7,10 +7,10 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"strings"
 
 	"everpage/pageapi/fusefs"
 	"everpage/pageapi/overlay"
+	"everpage/wal/process"
 )
 
 // This file finds the mount points of a restore, and the processes that use them. It accesses no file in a mount.
@@ -75,7 +75,7 @@ func followLink(location string) string {
 
 // mountUser is a process that works in a mount, or has one of its files open.
 type mountUser struct {
-	*process
+	*process.Process
 	command string
 }
 
@@ -91,16 +91,16 @@ func (c *Clone) mountUsers() (users []mountUser) {
 }
 
 func mountUserOf(pid int) (u mountUser, running bool) {
-	start, startErr := startOf(pid)
-	command, commandErr := os.ReadFile(fmt.Sprintf("/proc/%d/comm", pid))
-	return mountUser{&process{PID: pid, Start: start}, strings.TrimSpace(string(command))}, startErr == nil && commandErr == nil
+	p, findErr := process.Find(pid)
+	stat, statErr := process.Stat(pid)
+	return mountUser{p, stat.Comm}, findErr == nil && statErr == nil
 }
 
 // serverProcesses finds the processes of PostgreSQL among the users.
-func (c *Clone) serverProcesses() (servers []*process) {
+func (c *Clone) serverProcesses() (servers []*process.Process) {
 	for _, u := range c.mountUsers() {
 		if u.isServer() {
-			servers = append(servers, u.process)
+			servers = append(servers, u.Process)
 		}
 	}
 	return servers

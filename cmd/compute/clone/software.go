@@ -7,10 +7,13 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"syscall"
 	"time"
+
+	"github.com/prometheus/procfs"
 
 	"everpage/cmd/compute/clone/internal/sandbox"
 )
@@ -147,9 +150,9 @@ func serversWithin(software []string) (found []string) {
 	visible := func(path string) bool {
 		return slices.ContainsFunc(dirs, func(dir string) bool { return sandbox.Within(path, dir) })
 	}
-	processes, _ := os.ReadDir("/proc")
+	processes, _ := procfs.AllProcs() // then none is visible
 	for _, p := range processes {
-		dir, err := os.Readlink(filepath.Join("/proc", p.Name(), "cwd"))
+		dir, err := p.Cwd()
 		if err != nil || slices.Contains(found, dir) || !visible(dir) || filepath.Base(dir) == mountDir {
 			continue
 		}
@@ -171,3 +174,28 @@ func socketPaths(table string) (paths []string) {
 	slices.Sort(paths)
 	return slices.Compact(paths)
 }
+
+// MissingLibraries returns those entries of shared_preload_libraries that the server in a directory lacks.
+func MissingLibraries(list, bin string) (missing []string, _ error) {
+	for _, name := range listElement.FindAllString(list, -1) {
+		name = strings.Trim(strings.TrimSpace(name), `"`)
+		if name == "" {
+			continue
+		}
+		path := strings.TrimSuffix(name, ".so") + ".so"
+		if !filepath.IsAbs(path) {
+			dir, err := libraryDir(bin)
+			if err != nil {
+				return nil, err
+			}
+			path = filepath.Join(dir, strings.TrimPrefix(path, "$libdir/"))
+		}
+		if _, err := os.Stat(path); err != nil {
+			missing = append(missing, name)
+		}
+	}
+	return missing, nil
+}
+
+// listElement matches an element of a setting that is a list. Quotes protect its commas.
+var listElement = regexp.MustCompile(`\s*"[^"]*"|[^,]+`)

@@ -63,9 +63,9 @@ func (k *keeper) start(life context.Context) error {
 }
 
 func (k *keeper) startClone(ctx, life context.Context) error {
-	mountLost := k.clone.Mounted && !k.Mount.alive()
-	if k.clone.Ran && (!k.Server.alive() || mountLost) {
-		k.Server.kill()
+	mountLost := k.clone.Mounted && !k.Mount.Alive()
+	if k.clone.Ran && (!k.Server.Alive() || mountLost) {
+		k.Server.Kill()
 		return errors.New("the server of a branch is not restarted; the next connection starts a new one")
 	}
 	if err := k.mount(ctx, life); err != nil {
@@ -92,8 +92,8 @@ func (k *keeper) launchMount(life context.Context) error {
 		return err
 	}
 	if err := k.home.putProcesses(k.name, processes{Mount: p, Server: k.Server}); err != nil {
-		p.kill()
-		p.reap()
+		p.Kill()
+		p.Reap()
 		return err
 	}
 	k.own(p, k.Server)
@@ -103,7 +103,7 @@ func (k *keeper) launchMount(life context.Context) error {
 
 // mount makes the data directory available. It starts a mount process unless one is running or none is needed.
 func (k *keeper) mount(ctx, life context.Context) error {
-	if k.clone.Mounted && !k.Mount.alive() {
+	if k.clone.Mounted && !k.Mount.Alive() {
 		if err := k.clearMount(ctx); err != nil {
 			return err
 		}
@@ -122,7 +122,7 @@ func (k *keeper) mount(ctx, life context.Context) error {
 		return err
 	}
 	if k.clone.Hydrate { // it resumes where it stopped
-		k.Mount.signal(syscall.SIGUSR1)
+		k.Mount.Signal(syscall.SIGUSR1)
 	}
 	return nil
 }
@@ -130,17 +130,17 @@ func (k *keeper) mount(ctx, life context.Context) error {
 // clearMount cleans up after a mount process that is gone. A server that has lost its files is killed, because some of
 // its processes might wait forever.
 func (k *keeper) clearMount(ctx context.Context) error {
-	k.Server.kill()
+	k.Server.Kill()
 	if err := fusefs.Abort(k.home.mount(k.name)); err != nil {
 		return err
 	}
-	if k.Server.alive() {
-		if err := k.Server.wait(ctx); err != nil {
+	if k.Server.Alive() {
+		if err := k.Server.Wait(ctx); err != nil {
 			return err
 		}
 	}
 	k.own(nil, k.Server)
-	return k.home.pidFile(k.name).removeTorn()
+	return k.home.pidFile(k.name).RemoveTorn()
 }
 
 // sync is the work of the phase Unsynced.
@@ -209,7 +209,7 @@ func (k *keeper) runServer(ctx, life context.Context) (private bool, err error) 
 	if err := k.clone.placeSockets(k.home); err != nil {
 		return false, err
 	}
-	running := k.Server.alive()
+	running := k.Server.Alive()
 	if !running {
 		k.closeGates()
 		if k.clone.Allowed == nil {
@@ -244,7 +244,7 @@ func (k *keeper) runServer(ctx, life context.Context) (private bool, err error) 
 	if warning := k.clone.IsolationWarning(); warning != "" {
 		k.log.Warn(warning)
 	}
-	l.server.exposeToOOMKiller()
+	l.server.ExposeToOOMKiller()
 	k.own(k.Mount, l.server)
 	k.guardDisk(life, k.watch(life, l.server), l.server)
 	return l.private, l.Release()

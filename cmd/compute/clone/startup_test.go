@@ -20,14 +20,14 @@ func TestMountRunsOnlyIfRecorded(t *testing.T) {
 	}
 	k := newKeeper(h, &Clone{Name: "a"}, program, slog.New(slog.DiscardHandler))
 	t.Cleanup(func() {
-		k.Mount.kill()
+		k.Mount.Kill()
 		k.watched.Wait()
 	})
 
 	if err := k.launchMount(t.Context()); err == nil {
 		t.Fatal("the mount was recorded despite the obstacle")
 	}
-	if k.Mount.alive() {
+	if k.Mount.Alive() {
 		t.Fatal("a mount runs that is not recorded")
 	}
 
@@ -38,7 +38,7 @@ func TestMountRunsOnlyIfRecorded(t *testing.T) {
 		t.Fatal(err)
 	}
 	recorded, err := h.getProcesses("a")
-	if err != nil || !recorded.Mount.alive() {
+	if err != nil || !recorded.Mount.Alive() {
 		t.Errorf("the recorded mount %+v does not run: %v", recorded.Mount, err)
 	}
 }

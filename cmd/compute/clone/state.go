@@ -60,7 +60,7 @@ func (k *keeper) tell(measure bool) State {
 	k.mu.Unlock()
 	if running && s.Kind() != KindRestore {
 		s.URI = k.home.URI(s.Clone, s.Clone.database())
-		if server.alive() {
+		if server.Alive() {
 			s.Connections = connections(server)
 		}
 	}

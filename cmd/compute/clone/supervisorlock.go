@@ -9,7 +9,11 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"slices"
+	"strings"
 	"syscall"
+
+	"everpage/wal/process"
 )
 
 // lockSupervisor makes this process the only supervisor of a home, until the returned file is closed. A permanent
@@ -56,10 +60,9 @@ func (h Home) endOnDemandSupervisor(ctx context.Context) bool {
 	if err != nil {
 		return false
 	}
-	arguments, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", running.PID))
-	if !bytes.Contains(arguments, []byte("\x00--until-idle\x00")) {
+	if !slices.Contains(strings.Fields(process.Title(running.PID)), "--until-idle") {
 		return false
 	}
-	running.signal(syscall.SIGTERM)
-	return running.wait(ctx) == nil
+	running.Signal(syscall.SIGTERM)
+	return running.Wait(ctx) == nil
 }

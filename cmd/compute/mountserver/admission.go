@@ -4,6 +4,7 @@ import (
 	"math"
 	"time"
 
+	"everpage/cluster/mountmode"
 	"everpage/wal/pg"
 )
 
@@ -52,7 +53,7 @@ type wait struct {
 type occupancy struct {
 	tolerance
 	primary     bool
-	disposable  bool
+	mode        mountmode.Mode
 	last        outcome
 	segmentSize int64 // of the WAL; 0: not known yet
 

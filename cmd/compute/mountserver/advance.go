@@ -82,7 +82,7 @@ func (e *evictor) advance(ctx context.Context, find goalFinder) error {
 // newest WAL. So a mount that may carry one also waits until the object store alone has that position.
 func (e *evictor) secure(ctx context.Context, to pageapi.Position, cluster string) error {
 	reported, err := e.reporter.retain(ctx, to)
-	if err != nil || !reported.KeepsLimit {
+	if err != nil || !reported.Mode.EvictsAsPrimary() {
 		return err
 	}
 	waiting, cancel := context.WithTimeout(ctx, requestTimeout)

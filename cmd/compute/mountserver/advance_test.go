@@ -8,6 +8,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"everpage/cluster/mountmode"
 	"everpage/pageapi"
 	"everpage/wal"
 	"everpage/wal/pg"
@@ -102,7 +103,7 @@ func TestPromotedStandbyStopsEvicting(t *testing.T) {
 func TestPrimaryMovesOnlyToWhatIsStored(t *testing.T) {
 	for _, stored := range []pg.LSN{baseLSN, endLSN} {
 		e := newEvictor(t, fakeNode{storedTo: stored}, pageapi.MountPrimary)
-		e.Origin.Registration.KeepsLimit = true
+		e.Origin.Registration.Stored = mountmode.Small.Stored()
 		err := e.advance(t.Context(), endOf(1))
 		if base := e.dir.Base().LSN; base != stored || errors.Is(err, errStoreBehind) != (stored == baseLSN) {
 			t.Errorf("the store ends at %s, and the base is at %s: %v", stored, base, err)
@@ -119,7 +120,7 @@ func TestPromotedServerMovesOnItsNewTimeline(t *testing.T) {
 
 func TestGoalOfAnInterruptedMoveIsPassed(t *testing.T) {
 	e := newEvictor(t, fakeNode{storedTo: endLSN}, pageapi.MountPrimary)
-	e.Origin.Registration.KeepsLimit = true
+	e.Origin.Registration.Stored = mountmode.Small.Stored()
 	for _, c := range []struct{ goal, base pg.LSN }{{endLSN - 8, baseLSN}, {endLSN, endLSN}} {
 		must(t, e.advance(t.Context(), func(context.Context, pg.ControlFile) (goal, error) { return goal{c.goal, 1}, nil }))
 		if base := e.dir.Base().LSN; base != c.base {

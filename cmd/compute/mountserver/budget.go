@@ -4,6 +4,7 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"everpage/cluster/mountmode"
 	"everpage/pageapi/overlay"
 )
 
@@ -35,10 +36,10 @@ const (
 
 // budget knows how much of its limit a mount uses.
 type budget struct {
-	limit      atomic.Int64
-	pressure   chan struct{} // asks the evictor for a pass
-	cache      cacheSizer
-	disposable bool
+	limit    atomic.Int64
+	pressure chan struct{} // asks the evictor for a pass
+	cache    cacheSizer
+	mode     mountmode.Mode
 
 	storage     atomic.Pointer[storage] // nil until the overlay is open
 	primary     atomic.Bool
@@ -58,8 +59,8 @@ type storage interface {
 	Activity() overlay.Activity
 }
 
-func newBudget(limit int64, disposable bool) *budget {
-	b := &budget{disposable: disposable, pressure: make(chan struct{}, 1)}
+func newBudget(limit int64, mode mountmode.Mode) *budget {
+	b := &budget{mode: mode, pressure: make(chan struct{}, 1)}
 	b.limit.Store(limit)
 	b.cache.budget = b
 	b.cache.reserved.Store(cacheShare)
@@ -95,7 +96,7 @@ func (b *budget) used() int64 {
 // occupancy returns the present state.
 func (b *budget) occupancy() occupancy {
 	o := occupancy{
-		primary: b.primary.Load(), disposable: b.disposable, last: b.outcome(),
+		primary: b.primary.Load(), mode: b.mode, last: b.outcome(),
 		segmentSize: b.segmentSize.Load(), percent: b.share(1), used: b.used(),
 	}
 	if s := b.storage.Load(); s != nil {

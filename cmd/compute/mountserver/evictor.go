@@ -8,6 +8,7 @@ import (
 	"syscall"
 	"time"
 
+	"everpage/cluster/mountmode"
 	"everpage/cmd/internal/hint"
 	"everpage/pageapi"
 	"everpage/pageapi/overlay"
@@ -257,7 +258,7 @@ func (e *evictor) checkLimit() error {
 
 // raiseLimit says how to do that.
 func (e *evictor) raiseLimit() string {
-	if e.dir.Disposable() {
+	if e.dir.Mode() == mountmode.Disposable {
 		return `restart "everpage primary" with a higher --disk`
 	}
 	if e.Restore {

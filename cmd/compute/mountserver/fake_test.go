@@ -16,6 +16,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"everpage/cluster/link"
+	"everpage/cluster/mountmode"
 	"everpage/cluster/placement"
 	"everpage/cluster/placement/placementtest"
 	"everpage/deploy/test/pagetest"
@@ -59,7 +60,7 @@ func newEvictor(t *testing.T, node fakeNode, role pageapi.MountRole) *evictor {
 	must(t, err)
 	t.Cleanup(func() { must(t, s.dir.Close()) })
 	s.reporter = newReporter(s)
-	s.budget = newBudget(s.Origin.Limit, false)
+	s.budget = newBudget(s.Origin.Limit, mountmode.Plain)
 	s.budget.watch(s.dir)
 	return &evictor{server: s}
 }

@@ -34,7 +34,7 @@ const (
 // publishForSuccessor sends the free space maps and the shutdown files of a primary that keeps its limit to the nodes,
 // until ctx ends. For other mounts it returns at once.
 func (s *server) publishForSuccessor(ctx context.Context) {
-	if !s.Origin.Registration.KeepsLimit {
+	if !s.Origin.Mode().EvictsAsPrimary() {
 		return
 	}
 	var logged time.Time

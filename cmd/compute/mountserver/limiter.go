@@ -9,6 +9,7 @@ import (
 	"syscall"
 	"time"
 
+	"everpage/cluster/mountmode"
 	"everpage/wal/pg"
 )
 
@@ -69,7 +70,7 @@ func (l *limiter) report(reason waitReason, delay time.Duration) {
 
 // Open implements fusefs.Limiter.
 func (l *limiter) Open(cancel <-chan struct{}, path string, pid uint32, writable bool) {
-	if segment, isSegment := segmentNameOf(path); isSegment && writable && l.budget.disposable {
+	if segment, isSegment := segmentNameOf(path); isSegment && writable && l.budget.mode == mountmode.Disposable {
 		if previous, isNew := l.segments.opening(segment); isNew {
 			l.await(cancel, request{operation: beginSegment, sincePrevious: time.Since(previous)})
 			l.segments.begun()

@@ -8,6 +8,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"everpage/cluster/mountmode"
 	"everpage/pageapi"
 	"everpage/wal/pg"
 )
@@ -124,7 +125,7 @@ func TestBufferedWritersWaitBeforeTheirBatches(t *testing.T) {
 	for percent, want := range map[int64]struct{ writer, batch bool }{80: {false, false}, 86: {true, false}, 94: {true, true}} {
 		synctest.Test(t, func(t *testing.T) {
 			b := newTestLimiter(1 << 30)
-			b.disposable = true
+			b.mode = mountmode.Disposable
 			b.primary.Store(true)
 			watchFake(b).grow(b.share(percent) - b.used())
 			began := time.Now()

@@ -76,7 +76,7 @@ func Run(ctx context.Context, o Options) error {
 	var limit *budget
 	if o.Origin.Limit > 0 {
 		current, _ := overlay.ReadLimit(o.Overlay) // followLimit reports an error
-		limit = newBudget(cmp.Or(current, o.Origin.Limit), o.Origin.IsDisposable())
+		limit = newBudget(cmp.Or(current, o.Origin.Limit), o.Origin.Mode())
 		o.Remote, o.Limiter = nodes, newLimiter(limit, o.Log)
 	}
 	if r := o.Origin.Registration; r != nil {
@@ -257,7 +257,7 @@ func (s *server) followServer(state serverState) {
 
 // mayEvict is false for a primary whose base may have moved beyond what the object store has.
 func (s *server) mayEvict() bool {
-	return s.Origin.Registration.KeepsLimit || s.role() != pageapi.MountPrimary
+	return s.Origin.Mode().EvictsAsPrimary() || s.role() != pageapi.MountPrimary
 }
 
 func (s *server) stopEvicting() {

@@ -16,9 +16,9 @@ import (
 	"time"
 
 	"everpage/cmd/compute/inquiry"
+	"everpage/cmd/compute/postmaster"
 	"everpage/cmd/internal/hba"
 	"everpage/cmd/internal/socket"
-	"everpage/pageapi/overlay"
 	"everpage/wal/pg"
 	"everpage/wal/retry"
 	"everpage/wal/stream"
@@ -81,15 +81,13 @@ func (s *ownServer) connect(ctx context.Context) (*stream.Conn, error) {
 
 // awaitSocket waits while the server is starting.
 func (s *ownServer) awaitSocket(ctx context.Context) (dir, port string, _ error) {
-	const portLine, socketLine, statusLine = 3, 4, 7 // as in pidfile.h, from 0
 	for {
-		content, err := overlay.ReadPIDFile(s.Overlay)
-		if err != nil {
-			return "", "", fmt.Errorf("the server is not running: %w", err)
+		state := postmaster.PIDFileIn(s.Overlay).Read()
+		if state.PID == 0 {
+			return "", "", errors.New("the server is not running")
 		}
-		lines := strings.Split(string(content), "\n")
-		if len(lines) > statusLine && strings.TrimSpace(lines[statusLine]) != "starting" {
-			return lines[socketLine], lines[portLine], nil
+		if state.Status != "" && state.Status != "starting" {
+			return state.SocketDir, state.Port, nil
 		}
 		if err := retry.Sleep(ctx, serverPoll); err != nil {
 			return "", "", fmt.Errorf("the server is still starting: %w", err)

@@ -6,6 +6,7 @@ import (
 	"strings"
 	"time"
 
+	"everpage/cluster/mountmode"
 	"everpage/cluster/pki"
 	"everpage/cmd/internal/advice"
 	"everpage/cmd/internal/hint"
@@ -22,7 +23,7 @@ func (s *server) corruptionProblem(m pageapi.Mount) string {
 	}
 	remedy := "create it again"
 	if m.Role == pageapi.MountPrimary {
-		remedy = advice.For(advice.Facts{OnlyNodes: true, OnlyServer: m.Mismatch != ""}, advice.Setup{Limit: m.LimitBytes, Managed: s.dir.Disposable()})
+		remedy = advice.For(advice.Facts{OnlyNodes: true, OnlyServer: m.Mismatch != ""}, advice.Setup{Limit: m.LimitBytes, Managed: s.dir.Mode() == mountmode.Disposable})
 	}
 	if source := s.Origin.Source; source != pageapi.DefaultSource {
 		remedy = hint.For(source, remedy)

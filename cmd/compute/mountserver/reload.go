@@ -7,13 +7,13 @@ import (
 	"os"
 	"os/exec"
 	"regexp"
-	"strconv"
 	"strings"
 	"syscall"
 	"time"
 
+	"everpage/cmd/compute/postmaster"
 	"everpage/cmd/internal/keptfiles"
-	"everpage/pageapi/overlay"
+	"everpage/wal/process"
 )
 
 // This file follows the reloads of a server of "everpage primary", so that none allows a base backup while page images are off.
@@ -49,7 +49,7 @@ func (k *keeper) Reading(p string, pid uint32) error {
 			return nil
 		}
 		k.imagesPending.Store(false)
-	case walSender.Match(titleOf(pid)): // it takes a base backup
+	case walSender.MatchString(process.Title(int(pid))): // it takes a base backup
 		return errors.New("a copy needs full_page_writes, which the last reload may not have turned on: " +
 			"correct the mistake in the settings that the server has logged, and reload again")
 	}
@@ -59,16 +59,14 @@ func (k *keeper) Reading(p string, pid uint32) error {
 var walSender = regexp.MustCompile(`^postgres: (.*: )?walsender `)
 
 func (k *keeper) isPostmaster(pid uint32) bool {
-	lockFile, _ := overlay.ReadPIDFile(k.Overlay) // no server may be running
-	postmaster, _, _ := strings.Cut(string(lockFile), "\n")
-	return postmaster == strconv.Itoa(int(pid))
+	return pid != 0 && postmaster.PIDFileIn(k.Overlay).Read().PID == int(pid)
 }
 
 const settingsTimeout = 10 * time.Second
 
 // checkSettings has the postmaster's program read the configuration files.
-func (k *keeper) checkSettings(postmaster uint32) error {
-	program, err := os.Readlink(fmt.Sprintf("/proc/%d/exe", postmaster))
+func (k *keeper) checkSettings(pid uint32) error {
+	program, err := os.Readlink(fmt.Sprintf("/proc/%d/exe", pid))
 	if err != nil {
 		return err
 	}

@@ -107,7 +107,7 @@ func (r *reporter) recognition() clone.Recognition {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	switch {
-	case !r.server.Origin.Registration.KeepsLimit:
+	case !r.server.Origin.Mode().EvictsAsPrimary():
 		return clone.Original
 	case r.refusal != nil:
 		return clone.Refused
@@ -196,12 +196,14 @@ func (r *reporter) describe() pageapi.Mount {
 		ID: registration.ID, Holder: registration.Holder, Pos: positionOf(base),
 		Role: state.role, Timeline: state.timeline, Shutdown: state.shutdown, Mismatch: s.dir.Mismatch(),
 	}
-	m.KeepsLimit = !base.Final && registration.KeepsLimit
-	m.History = !base.Final && (m.KeepsLimit || m.Role == pageapi.MountStandby || m.Role == pageapi.MountBranch)
+	if !base.Final {
+		m.Mode = registration.Mode()
+	}
+	m.History = !base.Final && (m.Mode.EvictsAsPrimary() || m.Role == pageapi.MountStandby || m.Role == pageapi.MountBranch)
 	if m.Role == pageapi.MountBranch {
 		m.For = branchRetention
 	}
-	if m.KeepsLimit {
+	if m.Mode.EvictsAsPrimary() {
 		m.Checkpoint = state.checkpoint
 	}
 	certificate := s.certificateProblem()

@@ -5,12 +5,14 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"everpage/cluster/mountmode"
 )
 
 func TestWALIsPacedByTheRoomThatIsLeft(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := newTestLimiter(1 << 30)
-		b.disposable = true
+		b.mode = mountmode.Disposable
 		b.primary.Store(true)
 		b.segmentSize.Store(16 << 20)
 		storage := watchFake(b)

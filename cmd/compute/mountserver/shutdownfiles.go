@@ -5,6 +5,7 @@ import (
 	"os"
 	"time"
 
+	"everpage/cluster/mountmode"
 	"everpage/cmd/internal/shutdownfiles"
 	"everpage/pageapi"
 	"everpage/wal/retry"
@@ -26,7 +27,7 @@ type filesPublisher struct {
 // publish sends the files if they have changed, or if that is due. insist repeats a failed attempt at once.
 func (p *filesPublisher) publish(ctx context.Context, insist bool) error {
 	s := p.server
-	if s.dir.Disposable() { // it has a keeper instead
+	if s.dir.Mode() == mountmode.Disposable { // it has a keeper instead
 		return nil
 	}
 	if err := p.mu.LockContext(ctx); err != nil {
@@ -83,6 +84,6 @@ func (p *filesPublisher) deliver(ctx context.Context) {
 
 // speaksForSmallPrimary is false for a directory that is known to be a copy, or replaced.
 func (s *server) speaksForSmallPrimary() bool {
-	isSmall := s.Origin.Registration.KeepsLimit && s.role() == pageapi.MountPrimary
+	isSmall := s.Origin.Mode().EvictsAsPrimary() && s.role() == pageapi.MountPrimary
 	return isSmall && !s.reporter.isRefused() && !s.replaced.Load()
 }

@@ -57,7 +57,7 @@ func (st *standing) ask(ctx context.Context, known pageapi.MountStanding) (pagea
 	if state.role != pageapi.MountPrimary {
 		return pageapi.MountStanding{}, retry.Sleep(ctx, controlPoll)
 	}
-	p := pageapi.MountedPrimary{SystemID: state.system, Timeline: state.timeline, KeepsLimit: s.Origin.Registration.KeepsLimit}
+	p := pageapi.MountedPrimary{SystemID: state.system, Timeline: state.timeline, Mode: s.Origin.Mode()}
 	if !s.reporter.isRefused() { // a copy must not speak for the primary
 		p.MountID = s.Origin.Registration.ID
 		p.Shutdown = state.shutdown

@@ -2,11 +2,10 @@ package mountserver
 
 import (
 	"context"
-	"fmt"
-	"os"
 	"regexp"
 	"time"
 
+	"everpage/wal/process"
 	"everpage/wal/retry"
 )
 
@@ -24,18 +23,13 @@ var (
 	tableWorker = regexp.MustCompile(` sync \d`)
 )
 
-func titleOf(pid uint32) []byte {
-	title, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid)) // it may have exited
-	return title
-}
-
 // Admit implements fusefs.WALDisk.
 func (w *walDisk) Admit(ctx context.Context, pid uint32) error {
-	title := titleOf(pid)
-	if !subscriptionWorker.Match(title) {
+	title := process.Title(int(pid))
+	if !subscriptionWorker.MatchString(title) {
 		return nil
 	}
-	if !tableWorker.Match(title) {
+	if !tableWorker.MatchString(title) {
 		if err := retry.Sleep(ctx, walWriterTurn); err != nil {
 			return err
 		}

@@ -1,6 +1,10 @@
 package mountserver
 
-import "time"
+import (
+	"time"
+
+	"everpage/cluster/mountmode"
+)
 
 // This file decides how far a mount may grow before writes of pages are delayed, which is only while eviction can help. It does no
 // I/O, and reads no clock.
@@ -35,7 +39,7 @@ type mark struct {
 // gets more.
 func (o occupancy) ceiling() int64 {
 	full := fullAbove * o.percent
-	if o.disposable {
+	if o.mode == mountmode.Disposable {
 		full = bufferedFullAbove * o.percent
 	}
 	ceiling := max(full, o.excess())

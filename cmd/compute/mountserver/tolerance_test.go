@@ -8,6 +8,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"everpage/cluster/mountmode"
 	"everpage/pageapi/fusefs"
 	"everpage/pageapi/overlay"
 	"everpage/wal/pg"
@@ -20,7 +21,7 @@ type testLimiter struct {
 }
 
 func newTestLimiter(limit int64) testLimiter {
-	b := newBudget(limit, false)
+	b := newBudget(limit, mountmode.Plain)
 	return testLimiter{newLimiter(b, slog.New(slog.DiscardHandler)), b}
 }
 

@@ -10,6 +10,7 @@ import (
 	"sync"
 	"time"
 
+	"everpage/cluster/mountmode"
 	"everpage/cmd/compute/takeover"
 	"everpage/pageapi"
 	pb "everpage/pageapi/pagepb/everpage/v1"
@@ -116,11 +117,11 @@ func (r *runner) shutdownOf(id string) pg.LSN {
 
 // takeOver fences the primary, and runs its successor. order may be nil. The primary's WAL must reach an LSN.
 func (r *runner) takeOver(ctx context.Context, claim *pb.LockClaim, order *pb.FailoverOrder, atLeast pg.LSN) error {
-	id, mountID := takeover.NewDisposableID()
+	id, mountID := takeover.NewID(mountmode.Disposable)
 	l := r.newLock(ctx, &pb.HoldLockRequest{Claim: claim, Directory: &pb.PrimaryDirectory{Id: id}}) // it is denied until the fence is up
 	t := &takeover.TakeOver{Admin: r.nodes.client()}
 	t.Request = takeover.Request{
-		ID: id, Holder: r.Name, Address: r.Address, HasTarget: order.GetLsn() != 0, Mount: true, KeepsLimit: true, Claim: l.claim, Order: order.GetId(),
+		ID: id, Holder: r.Name, Address: r.Address, HasTarget: order.GetLsn() != 0, Mount: true, Mode: mountmode.Disposable, Claim: l.claim, Order: order.GetId(),
 	}
 	r.Log.Info("taking over", "directory", id)
 	r.Monitor.progress.awaitNodes()

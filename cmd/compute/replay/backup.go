@@ -10,6 +10,7 @@ import (
 	"syscall"
 
 	"everpage/wal/pg"
+	"everpage/wal/process"
 	"everpage/wal/stream"
 )
 
@@ -129,12 +130,11 @@ var errMinimal = errors.New(`the server ran with wal_level = "minimal", whose WA
 // inUse reports whether a running server reaches dir by a name relative to its data directory.
 func inUse(dir, name string) bool {
 	want, _ := os.Stat(dir)
-	processes, _ := filepath.Glob("/proc/[0-9]*")
-	for _, p := range processes {
-		if comm, _ := os.ReadFile(p + "/comm"); string(comm) != "postgres\n" && string(comm) != "postmaster\n" {
+	for _, p := range process.All() {
+		if p.Comm != "postgres" && p.Comm != "postmaster" {
 			continue
 		}
-		if info, err := os.Stat(p + "/cwd/" + name); err == nil && os.SameFile(info, want) {
+		if info, err := os.Stat(fmt.Sprintf("/proc/%d/cwd/%s", p.PID, name)); err == nil && os.SameFile(info, want) {
 			return true
 		}
 	}

@@ -9,7 +9,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"runtime"
 	"strings"
 	"syscall"
 	"time"
@@ -17,6 +16,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"everpage/cmd/compute/clone"
+	"everpage/cmd/compute/postmaster"
 	"everpage/wal/pg"
 )
 
@@ -35,18 +35,10 @@ type server struct {
 	libraries string
 	roles     []string // the first has not been refused
 
-	process *os.Process // nil if stopped
-	exited  chan struct{}
+	process *postmaster.Child // nil if stopped
+	hasRun  bool
 	meets   requirements
 	conn    *pgconn.PgConn // nil until the server accepts connections
-}
-
-func processAttributes(a clone.Account) *syscall.SysProcAttr {
-	attributes := &syscall.SysProcAttr{Setsid: true}
-	if os.Geteuid() == 0 {
-		attributes.Credential = &syscall.Credential{Uid: uint32(a.UID), Gid: uint32(a.GID)}
-	}
-	return attributes
 }
 
 // move renames a file in the work directory, if it exists.
@@ -70,19 +62,13 @@ func (s *server) start(needs requirements) error {
 	cmd := exec.Command(filepath.Join(s.bin, "postgres"), s.arguments(needs)...)
 	cmd.Dir, cmd.Env = s.work.dir, append(clone.Environment(s.work.account), "LC_ALL=C")
 	cmd.Stdout, cmd.Stderr, cmd.ExtraFiles = log, log, []*os.File{s.work.lock}
-	cmd.SysProcAttr = processAttributes(s.work.account)
-	exitWithParent(cmd.SysProcAttr)
-	started, exited := make(chan error), make(chan struct{})
-	go func() {
-		defer close(exited)
-		runtime.LockOSThread() // for exitWithParent
-		defer runtime.UnlockOSThread()
-		started <- cmd.Start()
-		_ = cmd.Wait() // the log has the reason
-	}()
-	err = <-started
-	s.process, s.exited, s.meets = cmd.Process, exited, needs
-	return err
+	cmd.SysProcAttr = postmaster.Attributes(s.work.account.UID, s.work.account.GID)
+	child, err := postmaster.Start(cmd)
+	if err != nil {
+		return err
+	}
+	s.process, s.hasRun, s.meets = child, true, needs
+	return nil
 }
 
 func (s *server) expose() error { return os.Symlink("run/"+socketName, s.work.path(socketName)) }
@@ -93,8 +79,8 @@ func (s *server) stop() {
 		_ = s.conn.Close(context.Background())
 	}
 	if s.process != nil {
-		_ = s.process.Signal(syscall.SIGQUIT)
-		<-s.exited
+		s.process.Signal(syscall.SIGQUIT)
+		<-s.process.Exited()
 	}
 	s.process, s.conn = nil, nil
 }
@@ -105,11 +91,9 @@ func (s *server) shutDown(ctx context.Context) error {
 		return errors.New("the temporary standby is not running")
 	}
 	defer s.stop()
-	if err := s.process.Signal(syscall.SIGINT); err != nil {
-		return fmt.Errorf("could not stop the temporary standby: %w", err)
-	}
+	s.process.Signal(syscall.SIGINT)
 	select {
-	case <-s.exited:
+	case <-s.process.Exited():
 		return nil
 	case <-ctx.Done():
 		return fmt.Errorf("could not stop the temporary standby: %w", context.Cause(ctx))
@@ -120,7 +104,7 @@ func (s *server) shutDown(ctx context.Context) error {
 func (s *server) wake() error {
 	err := s.move(autoConf, autoConfAside)
 	if err == nil {
-		_ = s.process.Signal(syscall.SIGHUP) // pause notices an exit
+		s.process.Signal(syscall.SIGHUP) // pause notices an exit
 	}
 	return err
 }
@@ -132,7 +116,7 @@ func (s *server) pause(ctx context.Context, d time.Duration) error {
 		return nil
 	case <-ctx.Done():
 		return context.Cause(ctx)
-	case <-s.exited:
+	case <-s.process.Exited():
 	}
 	log, _ := os.ReadFile(s.work.path("log"))
 	return fmt.Errorf("the temporary standby exited unexpectedly:\n%s", bytes.TrimSpace(log[max(0, len(log)-2000):]))
@@ -149,9 +133,7 @@ func (s *server) connect(ctx context.Context) error {
 		if err := s.pause(ctx, 10*time.Millisecond); err != nil {
 			return err
 		}
-		// The last line of the lock file is the postmaster's status.
-		if status, _ := os.ReadFile(s.work.path("data/postmaster.pid")); bytes.HasPrefix(status, fmt.Appendln(nil, s.process.Pid)) &&
-			bytes.HasSuffix(bytes.TrimSpace(status), []byte("\nready")) {
+		if state := postmaster.PIDFileIn(s.work.path("data")).Read(); state.PID == s.process.PID() && state.Status == "ready" {
 			break
 		}
 	}

@@ -225,7 +225,7 @@ func (s *Standby) boot(ctx context.Context) error {
 	if err := cmp.Or(s.feed.publish(end), s.feed.apply(s.inPlace)); err != nil {
 		return err
 	}
-	if restart := s.server.exited != nil; restart && !s.snapshots.complete {
+	if s.server.hasRun && !s.snapshots.complete {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeoutCause(ctx, snapshotTimeout, errors.New("the temporary standby accepts no connections, "+
 			"because a transaction with more than 64 subtransactions is running at the end of the WAL: choose another target"))

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"everpage/cmd/compute/clone"
+	"everpage/cmd/compute/postmaster"
 	"everpage/wal/disk"
 	"everpage/wal/retry"
 )
@@ -121,7 +122,7 @@ func (w *workDir) prepare(ctx context.Context) error {
 	}
 	probe := exec.CommandContext(ctx, "/bin/sh", "-c", ":")
 	probe.Dir = w.dir
-	probe.SysProcAttr = processAttributes(w.account)
+	probe.SysProcAttr = postmaster.Attributes(w.account.UID, w.account.GID)
 	if errors.Is(probe.Run(), fs.ErrPermission) {
 		return fmt.Errorf("user %s, who runs the temporary standby, cannot access %s: choose another work directory", w.account.Name, w.dir)
 	}

@@ -13,6 +13,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"everpage/cluster/mountmode"
 	"everpage/cmd/internal/shutdownfiles"
 	"everpage/pageapi"
 	pb "everpage/pageapi/pagepb/everpage/v1"
@@ -24,25 +25,20 @@ const callTimeout = time.Minute
 
 // Request describes the successor.
 type Request struct {
-	ID         string // see NewID
-	Holder     string // its machine and directory, for display
-	Address    string // as from stream.ParseAddress; empty if it has one that is attached, or will be
-	HasTarget  bool   // the caller accepts the loss of later commits
-	Mount      bool   // it can start at once
-	KeepsLimit bool   // it evicts pages
+	ID        string         // see NewID
+	Holder    string         // its machine and directory, for display
+	Address   string         // as from stream.ParseAddress; empty if it has one that is attached, or will be
+	HasTarget bool           // the caller accepts the loss of later commits
+	Mount     bool           // it can start at once
+	Mode      mountmode.Mode // with Mount
 
 	Claim *pb.LockClaim // makes the take-over unattended
 	Order string        // with a Claim: the ID of the order that it carries out, if any
 }
 
 // NewID returns the ID for a take-over, and the secret one under which its directory must be registered if it is a mount.
-func NewID() (id, mountID string) { return newID("") }
-
-// NewDisposableID is NewID for a mount that loses its lease once it is replaced.
-func NewDisposableID() (id, mountID string) { return newID(pageapi.DisposableMount) }
-
-func newID(prefix string) (id, mountID string) {
-	mountID = prefix + rand.Text()
+func NewID(mode mountmode.Mode) (id, mountID string) {
+	mountID = mode.IDPrefix() + rand.Text()
 	return shutdownfiles.TakeOverID(mountID), mountID
 }
 
@@ -103,7 +99,7 @@ func (t *TakeOver) call(ctx context.Context, send method) (refused bool, _ error
 		return true, err
 	}
 	resp, err := send(admin, ctx, &pb.TakeOverRequest{
-		Id: t.ID, Holder: pg.Text(t.Holder), Address: t.Address, HasTarget: t.HasTarget, Mount: t.Mount, KeepsLimit: t.KeepsLimit,
+		Id: t.ID, Holder: pg.Text(t.Holder), Address: t.Address, HasTarget: t.HasTarget, Mount: t.Mount, KeepsLimit: t.Mode.EvictsAsPrimary(),
 		Claim: t.Claim, Order: t.Order,
 	})
 	switch status.Code(err) {
@@ -154,4 +150,17 @@ func GiveBack(ctx context.Context, admin *pageapi.Client, id string, mayBeUnknow
 	}
 	outcome, err := service.GiveBack(ctx, &pb.GiveBackRequest{Id: id, MayBeUnknown: mayBeUnknown})
 	return outcome, pageapi.CallError(address, err)
+}
+
+// DescribeGiveBack tells the user what has become of a take-over that was canceled.
+func DescribeGiveBack(outcome *pb.TakeOverOutcome) string {
+	if other := outcome.Pending; other != nil {
+		return fmt.Sprintf("the take-over is canceled, but the one by %s still fences the primary; to cancel that too, run: everpage history give-back %s",
+			other.Holder, other.Id)
+	}
+	text := "the take-over is canceled and its fence is lifted; its directory will never be followed, so stop any server there, whose commits main lacks"
+	if outcome.Unstored != "" {
+		text += "\nwarning: the object store could not be told, so a node that is recovered from it would restore the fence: " + outcome.Unstored
+	}
+	return text
 }

@@ -7,7 +7,8 @@ import (
 	"path/filepath"
 	"regexp"
 	"strconv"
-	"strings"
+
+	"everpage/wal/process"
 )
 
 // memoryCap is the directory of a control group, which limits the memory of its processes including their page cache.
@@ -36,16 +37,9 @@ func newMemoryCap(bytes int64) (memoryCap, error) {
 
 // add moves a process and its children into the group. Memory that they have already touched is not counted.
 func (c memoryCap) add(pid int) error {
-	procs := filepath.Join(string(c), "cgroup.procs")
-	if err := os.WriteFile(procs, []byte(strconv.Itoa(pid)), 0); err != nil {
-		return err
-	}
-	statuses, _ := filepath.Glob("/proc/[0-9]*/status") // the pattern is valid
-	for _, status := range statuses {
-		if parent, _ := procValue(status, "PPid:"); int(parent) != pid { // it may have ended
-			continue
-		}
-		if err := os.WriteFile(procs, []byte(strings.Split(status, "/")[2]), 0); err != nil && !ended(err) {
+	for _, p := range append([]int{pid}, process.Descendants(pid)...) {
+		err := os.WriteFile(filepath.Join(string(c), "cgroup.procs"), []byte(strconv.Itoa(p)), 0)
+		if err != nil && (p == pid || !ended(err)) {
 			return err
 		}
 	}

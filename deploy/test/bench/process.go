@@ -12,6 +12,8 @@ import (
 	"syscall"
 	"time"
 
+	"everpage/wal/process"
+
 	"golang.org/x/sys/unix"
 )
 
@@ -26,44 +28,17 @@ func (u usage) minus(v usage) usage { return usage{u.cpu - v.cpu, u.written - v.
 // usageOf returns the usage of a process and of all its descendants, including those that have ended. Only the
 // sum of a process's ended children is rounded, to clock ticks.
 func usageOf(pid int) (usage, error) {
-	stats, err := filepath.Glob("/proc/[0-9]*/stat")
-	if err != nil {
-		return usage{}, err
-	}
-	// Indexes of the fields that follow the name, and the clock ticks in a second; see proc_pid_stat(5).
-	const ppid, cutime, cstime, ticks = 1, 13, 14, 100
-	reaped, children := map[int]float64{}, map[int][]int{}
-	for _, path := range stats {
-		text, err := os.ReadFile(path)
-		if ended(err) {
-			continue
-		} else if err != nil {
-			return usage{}, err
-		}
-		f := strings.Fields(string(text[strings.LastIndexByte(string(text), ')')+1:]))
-		if len(f) <= cstime {
-			return usage{}, fmt.Errorf("%s has only %d fields", path, len(f))
-		}
-		id, _ := strconv.Atoi(filepath.Base(filepath.Dir(path))) // the kernel writes numbers
-		parent, _ := strconv.Atoi(f[ppid])
-		children[parent] = append(children[parent], id)
-		for _, field := range f[cutime : cstime+1] {
-			n, _ := strconv.ParseFloat(field, 64)
-			reaped[id] += n / ticks
-		}
-	}
+	const ticks = 100 // in a second
 	var sum usage
-	for todo := []int{pid}; len(todo) > 0; todo = append(todo[1:], children[todo[0]]...) {
-		written, err := procValue(fmt.Sprintf("/proc/%d/io", todo[0]), "wchar:")
-		if err != nil && (todo[0] == pid || !ended(err)) {
+	for _, p := range append([]int{pid}, process.Descendants(pid)...) {
+		io, ioErr := process.IO(p)
+		stat, statErr := process.Stat(p)
+		own, cpuErr := processCPU(p)
+		if err := errors.Join(ioErr, statErr, cpuErr); err != nil && p == pid { // a descendant may have ended
 			return usage{}, err
 		}
-		own, err := processCPU(todo[0])
-		if err != nil && todo[0] == pid { // a descendant has no clock once it has ended
-			return usage{}, err
-		}
-		sum.cpu += own + reaped[todo[0]]
-		sum.written += written
+		sum.cpu += own + float64(stat.CUTime+stat.CSTime)/ticks
+		sum.written += float64(io.WChar)
 	}
 	return sum, nil
 }

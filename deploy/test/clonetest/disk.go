@@ -1,7 +1,6 @@
 package clonetest
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -10,6 +9,8 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+
+	"everpage/wal/process"
 
 	"golang.org/x/sys/unix"
 )
@@ -126,50 +127,18 @@ func (d *Disk) killAll() error {
 }
 
 // users are the processes that killAll kills.
-func (d *Disk) users() (pids []int, err error) {
-	parents, err := parentsOf()
-	if err != nil {
-		return nil, err
-	}
-	for pid := range parents {
-		if line, err := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid)); err == nil && bytes.Contains(line, []byte(d.dir)) {
-			pids = append(pids, pid)
+func (d *Disk) users() (pids []int, _ error) {
+	for _, p := range process.All() {
+		if strings.Contains(process.Title(p.PID), d.dir) {
+			pids = append(pids, p.PID)
+			pids = append(pids, process.Descendants(p.PID)...)
 		}
 	}
-	for i := 0; i < len(pids); i++ { // it grows
-		for child, parent := range parents {
-			if parent == pids[i] && !slices.Contains(pids, child) {
-				pids = append(pids, child)
-			}
-		}
+	exited := func(pid int) bool {
+		_, err := process.Find(pid)
+		return err != nil
 	}
-	return pids, nil
-}
-
-// parentsOf lists the parent of every process that has not ended.
-func parentsOf() (map[int]int, error) {
-	stats, err := filepath.Glob("/proc/[0-9]*/stat")
-	parents := map[int]int{}
-	for _, name := range stats {
-		stat, err := os.ReadFile(name)
-		if err != nil {
-			continue // it has ended
-		}
-		var pid, parent int
-		var state string
-		text := string(stat)
-		end := strings.LastIndexByte(text, ')') // a process may have any name
-		if _, err := fmt.Sscan(text, &pid); err != nil {
-			return nil, err
-		}
-		if _, err := fmt.Sscan(text[end+1:], &state, &parent); err != nil {
-			return nil, err
-		}
-		if state != "Z" {
-			parents[pid] = parent
-		}
-	}
-	return parents, err
+	return slices.DeleteFunc(pids, exited), nil
 }
 
 // Freeze makes every write wait until Thaw, as on a disk that hangs.

@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"everpage/cluster/mountmode"
 	"everpage/deploy/test/nodetest"
 	"everpage/deploy/test/pgtest"
 	"everpage/pageapi"
@@ -30,7 +31,7 @@ func newEvictingLease(t *testing.T) *evictingLease {
 	e.primary.MustSQL(t, "postgres", "create table t as select i from generate_series(1, 2000) i")
 	attach(t, e.node, e.primary)
 	e.node.Must(t, "backup", "now")
-	e.mount = pageapi.Mount{ID: "m", Holder: "/srv/pg on db1", Role: pageapi.MountPrimary, History: true, KeepsLimit: true, LimitBytes: 1 << 30}
+	e.mount = pageapi.Mount{ID: "m", Holder: "/srv/pg on db1", Role: pageapi.MountPrimary, History: true, Mode: mountmode.Small, LimitBytes: 1 << 30}
 	e.mount.Pos = pageapi.Position{Branch: 1, LSN: caughtUp(t, e.node, e.primary)}
 	reportMount(t, e.node, e.mount)
 	awaitMountStored(t, e.node, e.mount)

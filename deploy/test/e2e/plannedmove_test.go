@@ -9,6 +9,7 @@ import (
 	"strings"
 	"testing"
 
+	"everpage/cluster/mountmode"
 	"everpage/cmd/compute/takeover"
 	"everpage/deploy/test/pgtest"
 	"everpage/pageapi"
@@ -136,7 +137,7 @@ func TestOnlyTheSuccessorOfATakeOverLeavesFiles_Slow(t *testing.T) {
 	ctx, client := withPatience(t), newClient(t, s.node)
 	latest, err := client.Snapshot(ctx, pageapi.Position{})
 	noError(t, err)
-	id, mountID := takeover.NewID()
+	id, mountID := takeover.NewID(mountmode.Plain)
 	reportMount(t, s.node, pageapi.Mount{ID: mountID, Role: pageapi.MountPrimary, Pos: latest.Position()})
 	noError(t, client.PutShutdownFiles(ctx, mountID, []byte("planted")))
 	if got, err := client.GetShutdownFiles(ctx, id); len(got) > 0 || err != nil {

@@ -13,6 +13,8 @@ import (
 	"syscall"
 	"time"
 
+	"everpage/wal/process"
+
 	"golang.org/x/sys/unix"
 )
 
@@ -22,15 +24,15 @@ func childEnv(home string) []string {
 }
 
 // process is a running postmaster.
-type process struct {
+type child struct {
 	pid  int
 	done chan struct{} // closed once the process is gone and err is set
 	err  error         // how it ended; nil for exit status 0
 }
 
 // spawn starts cmd so that the kernel sends it SIGQUIT, PostgreSQL's immediate shutdown, when this process dies.
-func spawn(cmd *exec.Cmd) (*process, error) {
-	p := &process{done: make(chan struct{})}
+func spawn(cmd *exec.Cmd) (*child, error) {
+	p := &child{done: make(chan struct{})}
 	if err := StartChild(cmd, syscall.SIGQUIT, func() {
 		p.err = cmd.Wait()
 		close(p.done)
@@ -61,7 +63,7 @@ func StartChild(cmd *exec.Cmd, signal syscall.Signal, wait func()) error {
 	return <-started
 }
 
-func (p *process) running() bool {
+func (p *child) running() bool {
 	select {
 	case <-p.done:
 		return false
@@ -71,7 +73,7 @@ func (p *process) running() bool {
 }
 
 // wait waits for the process to end.
-func (p *process) wait(ctx context.Context) error {
+func (p *child) wait(ctx context.Context) error {
 	select {
 	case <-p.done:
 		return nil
@@ -82,17 +84,14 @@ func (p *process) wait(ctx context.Context) error {
 
 // kill9 kills the process and all its descendants with SIGKILL, the postmaster stopped first so that it starts no new
 // ones and reacts to no child's death, and waits until all are gone.
-func (p *process) kill9(ctx context.Context) error {
+func (p *child) kill9(ctx context.Context) error {
 	if !p.running() {
 		return nil
 	}
 	if err := syscall.Kill(p.pid, syscall.SIGSTOP); err != nil && !errors.Is(err, syscall.ESRCH) {
 		return fmt.Errorf("stop postmaster %d: %w", p.pid, err)
 	}
-	children, err := descendants(p.pid)
-	if err != nil {
-		return err
-	}
+	children := process.Descendants(p.pid)
 	for _, pid := range append(children, p.pid) {
 		if err := syscall.Kill(pid, syscall.SIGKILL); err != nil && !errors.Is(err, syscall.ESRCH) {
 			return fmt.Errorf("kill process %d: %w", pid, err)
@@ -110,50 +109,10 @@ func (p *process) kill9(ctx context.Context) error {
 	return nil
 }
 
-// descendants returns the children of pid, their children and so on.
-func descendants(pid int) ([]int, error) {
-	entries, err := os.ReadDir("/proc")
-	if err != nil {
-		return nil, err
-	}
-	children := map[int][]int{}
-	for _, e := range entries {
-		child, err := strconv.Atoi(e.Name())
-		if err != nil {
-			continue
-		}
-		if parent, _, ok := procStat(child); ok {
-			children[parent] = append(children[parent], child)
-		}
-	}
-	var all []int
-	for next := children[pid]; len(next) > 0; {
-		child := next[0]
-		all = append(all, child)
-		next = append(next[1:], children[child]...)
-	}
-	return all, nil
-}
-
 // alive tells whether a process still runs; a zombie that nobody has waited for does not.
 func alive(pid int) bool {
-	_, state, ok := procStat(pid)
-	return ok && state != "Z" && state != "X"
-}
-
-func procStat(pid int) (parent int, state string, ok bool) {
-	b, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
-	if err != nil {
-		return 0, "", false
-	}
-	// The second field is the program's name in brackets and may itself hold brackets and blanks.
-	s := string(b)
-	fields := strings.Fields(s[strings.LastIndexByte(s, ')')+1:])
-	if len(fields) < 2 {
-		return 0, "", false
-	}
-	parent, err = strconv.Atoi(fields[1])
-	return parent, fields[0], err == nil
+	_, err := process.Find(pid)
+	return err == nil
 }
 
 // poll calls done every few milliseconds until it returns true or an error or ctx ends.

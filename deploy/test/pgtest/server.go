@@ -49,7 +49,7 @@ type Server struct {
 	port    int
 	held    *Port // nil where the configuration names the port
 	account account
-	proc    *process
+	proc    *child
 	temp    bool // dir is ours to remove
 	foreign bool // see Of
 

@@ -4,13 +4,11 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
-	"path/filepath"
-	"slices"
-	"strconv"
 	"strings"
 	"syscall"
 
 	"everpage/deploy/test/pgtest"
+	"everpage/wal/process"
 )
 
 // Process is a command that supervises a server. It can be run several times.
@@ -81,22 +79,9 @@ func (p *Process) Processes(text string) (pids []int) {
 	if !p.Running() {
 		return nil
 	}
-	for _, pid := range descendants(p.cmd.Process.Pid) {
-		line, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid)) // it may have exited
-		if strings.Contains(strings.ReplaceAll(string(line), "\x00", " "), text) {
+	for _, pid := range process.Descendants(p.cmd.Process.Pid) {
+		if strings.Contains(process.Title(pid), text) {
 			pids = append(pids, pid)
-		}
-	}
-	return pids
-}
-
-func descendants(pid int) (pids []int) {
-	threads, _ := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/children", pid)) // the pattern is valid
-	for _, thread := range threads {
-		content, _ := os.ReadFile(thread) // it may have exited
-		for field := range strings.FieldsSeq(string(content)) {
-			child, _ := strconv.Atoi(field)
-			pids = slices.Concat(pids, []int{child}, descendants(child))
 		}
 	}
 	return pids

@@ -13,6 +13,7 @@ import (
 	"slices"
 	"strings"
 
+	"everpage/cmd/compute/postmaster"
 	"everpage/cmd/internal/keptfiles"
 	"everpage/pageapi/datadir"
 )
@@ -47,11 +48,11 @@ func (l *launch) probeAccess(more ...string) (message string, err error) {
 	var output bytes.Buffer
 	cmd := l.command(l.bin, "postgres", arguments...)
 	cmd.Stderr = &output
-	p, err := start(cmd)
+	p, err := postmaster.Start(cmd)
 	if err != nil {
 		return "", err
 	}
-	<-p.exited
+	<-p.Exited()
 	if strings.Contains(output.String(), probePassed) {
 		return "", nil
 	}
@@ -115,7 +116,7 @@ func (l *launch) restriction() ([]string, error) {
 }
 
 // startRestricted returns a postmaster that has failed, unless that was for its access rules or keys.
-func (l *launch) startRestricted(ctx context.Context, failed *process) (*process, error) {
+func (l *launch) startRestricted(ctx context.Context, failed *postmaster.Child) (*postmaster.Child, error) {
 	message, err := l.probeAccess()
 	if err != nil || message == "" {
 		return failed, err

@@ -50,7 +50,7 @@ func (m *Machine) Check(ctx context.Context, pages *pageapi.Client) error {
 	}
 	dir := m.path(trialDir)
 	defer m.deleteFiles(dir)
-	tree, err := m.planTrial(ctx, src, kept, dir)
+	tree, err := m.planTrial(ctx, pages, src, kept, dir)
 	if err != nil {
 		return err
 	}
@@ -68,15 +68,15 @@ func (m *Machine) Check(ctx context.Context, pages *pageapi.Client) error {
 	return checkLocales(ctx, src)
 }
 
-func (m *Machine) planTrial(ctx context.Context, src *pageapi.Snapshot, kept *keptSet, dir string) (*datadir.Tree, error) {
-	options, err := m.planOptions(dir, src.SegmentSize(), kept)
+func (m *Machine) planTrial(ctx context.Context, pages *pageapi.Client, src *pageapi.Snapshot, kept *keptSet, dir string) (*datadir.Tree, error) {
+	plan, err := m.newPlan(pages, src, dir, datadir.Purpose{}, kept)
 	if err != nil {
 		return nil, err
 	}
-	tree, err := pageapi.PlanTrial(ctx, src, options)
-	if err != nil {
+	if err := plan.Try(ctx); err != nil {
 		return nil, err
 	}
+	tree := plan.Tree
 	m.adoptSettings(tree, kept, src.SegmentSize())
 	return tree, m.describeMount(dir).Check(tree)
 }

@@ -6,7 +6,7 @@
 //	data-ID            a mounted data directory, with data-ID.everpage, data-ID.wal, data-ID.tablespaces and the mountserver.SideFiles
 //	logs               those of replaced servers, by the ID of their directory
 //	trial, probe       copies of the configuration, while they are checked
-//	mounts             the home of the supervisor, which runs in this process
+//	mounts             the logs and process IDs of the mounts, which are children of this process
 //	seed               a new database, until the nodes have its base backup
 //	client.pem         the certificate that a token was redeemed for
 //	password           the superuser's, unless the user has given one
@@ -82,30 +82,25 @@ type Config struct {
 type Machine struct {
 	Config
 	marker *os.File
-	home   clone.Home
-	mounts *clone.Client
+	mounts *clone.ChildMounts
 
 	acceptedBy string // the last directory of executables that has accepted Options
 	hasSeeded  bool   // the next directory is the first of a database that this process has created
 
-	mu             sync.Mutex // guards the supervisor, and serializes the removal of directories
-	stopSupervisor func()     // nil while it does not run
+	mu sync.Mutex // serializes unmounting and the removal of directories
 }
 
 // Open takes possession of a directory that is empty, absent or ours, and ends the servers that a killed copy has left there.
 func Open(ctx context.Context, c Config) (*Machine, error) {
-	m := &Machine{Config: c, home: clone.Home(filepath.Join(c.Dir, homeDir))}
-	m.mounts = clone.NewClient(m.home, c.Program)
-	if err := m.home.CheckLength(); err != nil {
-		return nil, fmt.Errorf("%w: %w", primary.ErrOptions, err)
-	}
+	m := &Machine{Config: c}
+	m.mounts = &clone.ChildMounts{Home: clone.Home(m.path(homeDir)), Program: c.Program, Log: c.Log}
 	if c.Bin != "" {
 		if _, err := clone.NewestServer(ctx, c.Bin); err != nil {
 			return nil, fmt.Errorf("%w: --pg-bin: %w", primary.ErrOptions, err)
 		}
 	}
-	if err := m.mounts.CheckMounting(); err != nil {
-		return nil, err
+	if err := clone.CanMount(); err != nil {
+		return nil, fmt.Errorf("cannot mount on this machine: %w", err)
 	}
 	if err := m.claim(); err != nil {
 		return nil, err
@@ -168,11 +163,11 @@ func (m *Machine) clearLeftovers(ctx context.Context) error {
 		return err
 	}
 	for _, d := range directories {
-		if err := m.home.KillServers(ctx, m.dataDir(d.ID)); err != nil {
+		if err := m.mounts.KillServers(ctx, m.dataDir(d.ID)); err != nil {
 			return err
 		}
 	}
-	return m.home.EndMounts(ctx) // they may run an earlier release
+	return m.mounts.EndAll(ctx) // they may run an earlier release
 }
 
 // Close unmounts all directories. No server may be running.
@@ -191,39 +186,10 @@ func (m *Machine) owner() *datadir.Owner {
 	return &datadir.Owner{UID: m.Account.UID, GID: m.Account.GID}
 }
 
-// supervise starts the supervisor unless it runs. Only then does the home have entries.
-func (m *Machine) supervise() error {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	if m.stopSupervisor != nil {
-		return nil
-	}
-	ctx, cancel := context.WithCancel(context.Background())
-	ready, ended := make(chan struct{}), make(chan error, 1)
-	go func() {
-		ended <- clone.Supervise(ctx, m.home, m.Program, false, func() { close(ready) }, warningsOf(m.Log))
-	}()
-	select {
-	case err := <-ended:
-		cancel()
-		return fmt.Errorf("could not supervise the mounts: %w", err)
-	case <-ready:
-	}
-	m.stopSupervisor = func() {
-		cancel()
-		<-ended
-	}
-	return nil
-}
-
 func (m *Machine) unmountAll(ctx context.Context) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if m.stopSupervisor != nil {
-		m.stopSupervisor()
-		m.stopSupervisor = nil
-	}
-	return m.home.EndMounts(ctx)
+	return m.mounts.EndAll(ctx)
 }
 
 // Deliver implements primary.Machine. A mount delivers before it ends.
@@ -333,9 +299,6 @@ func (m *Machine) Remove(ctx context.Context, id string) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	dir := m.dataDir(id)
-	if err := m.home.KillServers(ctx, dir); err != nil {
-		return err
-	}
 	if err := m.mounts.Abandon(ctx, dir); err != nil {
 		return err
 	}
@@ -364,19 +327,4 @@ func (m *Machine) deleteFiles(dir string) error {
 		errs = append(errs, os.RemoveAll(path))
 	}
 	return errors.Join(errs...)
-}
-
-// warningsOf returns a logger that omits the routine of the supervisor.
-func warningsOf(log *slog.Logger) *slog.Logger { return slog.New(warningHandler{log.Handler()}) }
-
-type warningHandler struct{ slog.Handler }
-
-// Enabled implements slog.Handler.
-func (h warningHandler) Enabled(ctx context.Context, level slog.Level) bool {
-	return level >= slog.LevelWarn && h.Handler.Enabled(ctx, level)
-}
-
-// WithAttrs implements slog.Handler.
-func (h warningHandler) WithAttrs(attrs []slog.Attr) slog.Handler {
-	return warningHandler{h.Handler.WithAttrs(attrs)}
 }

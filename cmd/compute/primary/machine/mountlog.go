@@ -10,7 +10,7 @@ const mountLogPoll = 250 * time.Millisecond
 // forwardMountLog copies what the mount of a directory logs from now on to the command's output, until a channel is closed. The
 // mount alone knows why a flush or a write has failed.
 func (m *Machine) forwardMountLog(dir string, done <-chan struct{}) {
-	log, err := m.home.OpenMountLog(dir)
+	log, err := m.mounts.OpenMountLog(dir)
 	if err == nil {
 		defer log.Close()
 		_, err = log.Seek(0, io.SeekEnd)

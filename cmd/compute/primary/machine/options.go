@@ -8,12 +8,17 @@ import (
 	"maps"
 	"net"
 	"os"
+	"os/exec"
+	"os/user"
+	"path/filepath"
 	"slices"
+	"strconv"
 	"strings"
 
 	"golang.org/x/sys/unix"
 
 	"everpage/cmd/compute/clone"
+	"everpage/cmd/compute/postmaster"
 	"everpage/cmd/compute/primary"
 	"everpage/wal/pg"
 	"everpage/wal/stream"
@@ -167,4 +172,16 @@ func environment() []string {
 		name, _, _ := strings.Cut(entry, "=")
 		return strings.HasPrefix(name, "EVERPAGE_") || name == "PGDATA" || name == "PGPORT" || name == "NOTIFY_SOCKET"
 	})
+}
+
+// command returns a program of PostgreSQL that runs as the server's account, and ends with this process.
+func (m *Machine) command(bin, program string, args ...string) *exec.Cmd {
+	cmd := exec.Command(filepath.Join(bin, program), args...)
+	cmd.Dir = "/"
+	cmd.Env = environment()
+	cmd.SysProcAttr = postmaster.Attributes(m.Account.UID, m.Account.GID)
+	if u, err := user.LookupId(strconv.Itoa(m.Account.UID)); err == nil && m.owner() != nil {
+		cmd.Env = append(cmd.Env, "HOME="+u.HomeDir, "USER="+u.Username, "LOGNAME="+u.Username)
+	}
+	return cmd
 }

@@ -12,9 +12,9 @@ import (
 	"time"
 
 	"everpage/cmd/compute/clone"
+	"everpage/cmd/compute/postmaster"
 	"everpage/cmd/compute/primary"
 	"everpage/pageapi/fusefs"
-	"everpage/pageapi/overlay"
 	"everpage/wal/disk"
 )
 
@@ -85,21 +85,18 @@ type halfCloser interface{ CloseWrite() error }
 
 // address returns where the postmaster listens.
 func (s *server) address() (network, address string) {
-	const portLine, socketLine, hostLine = 3, 4, 5            // as in pidfile.h, from 0
-	content, _ := overlay.ReadPIDFile(clone.OverlayOf(s.dir)) // it may have exited
-	lines := strings.Split(string(content), "\n")
+	state := postmaster.PIDFileIn(clone.OverlayOf(s.dir)).Read()
 	switch {
-	case len(lines) <= hostLine:
-	case lines[socketLine] != "":
-		dir := lines[socketLine]
+	case state.SocketDir != "":
+		dir := state.SocketDir
 		if !filepath.IsAbs(dir) && !strings.HasPrefix(dir, "@") {
 			dir = filepath.Join(s.dir, dir)
 		}
-		return "unix", dir + "/.s.PGSQL." + lines[portLine]
-	case lines[hostLine] == "*":
-		return "tcp", net.JoinHostPort("localhost", lines[portLine])
-	case lines[hostLine] != "":
-		return "tcp", net.JoinHostPort(lines[hostLine], lines[portLine])
+		return "unix", dir + "/.s.PGSQL." + state.Port
+	case state.Host == "*":
+		return "tcp", net.JoinHostPort("localhost", state.Port)
+	case state.Host != "":
+		return "tcp", net.JoinHostPort(state.Host, state.Port)
 	}
 	return "", ""
 }

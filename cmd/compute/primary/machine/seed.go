@@ -18,6 +18,7 @@ import (
 	"everpage/cmd/compute/clone"
 	"everpage/cmd/compute/inquiry"
 	"everpage/cmd/compute/mountserver"
+	"everpage/cmd/compute/postmaster"
 	"everpage/cmd/compute/primary"
 	"everpage/cmd/internal/keptfiles"
 	"everpage/cmd/internal/session"
@@ -112,8 +113,8 @@ type seed struct {
 	m        *Machine
 	bin      string
 	systemID uint64
-	server   *process // nil until it is started
-	sockets  string   // a private directory, while it is started
+	server   *postmaster.Child // nil until it is started
+	sockets  string            // a private directory, while it is started
 	log      bytes.Buffer
 }
 
@@ -193,11 +194,9 @@ func rolesScript(superuserPassword, nodePassword string) string {
 func run(cmd *exec.Cmd, input string) error {
 	var output bytes.Buffer
 	cmd.Stdin, cmd.Stderr = strings.NewReader(input), &output
-	p, err := start(cmd)
-	if err != nil {
+	if err := postmaster.Run(cmd); err != nil {
 		return err
 	}
-	<-p.exited
 	if !cmd.ProcessState.Success() {
 		return fmt.Errorf("%s: %s: %s", filepath.Base(cmd.Path), cmd.ProcessState, bytes.TrimSpace(output.Bytes()))
 	}
@@ -257,13 +256,13 @@ func (s *seed) Start(ctx context.Context) (err error) {
 	forBaseBackup := []string{"-k", s.sockets, "-c", "wal_level=replica", "-c", "max_wal_senders=10", "-c", "max_replication_slots=10"}
 	cmd := s.m.command(s.bin, "postgres", append(s.m.arguments(s.dir()), forBaseBackup...)...)
 	cmd.Stdout, cmd.Stderr = &s.log, &s.log
-	server, err := start(cmd)
+	server, err := postmaster.Start(cmd)
 	if err != nil {
 		return err
 	}
 	s.server = server
-	for statusOf(s.dir()) != "ready" {
-		if server.hasExited() {
+	for postmaster.PIDFileIn(s.dir()).Read().Status != "ready" {
+		if server.HasExited() {
 			return cmp.Or(s.m.checkPort(), fmt.Errorf("%w: its server has exited: %s", primary.ErrCreation, bytes.TrimSpace(s.log.Bytes())))
 		}
 		if err := retry.Sleep(ctx, 10*time.Millisecond); err != nil {
@@ -308,7 +307,7 @@ func (s *seed) DropRole(ctx context.Context, pages *pageapi.Client) (pg.LSN, err
 func (s *seed) Close() error {
 	if s.server != nil {
 		s.server.Kill()
-		<-s.server.exited
+		<-s.server.Exited()
 	}
 	return errors.Join(os.RemoveAll(s.dir()), os.RemoveAll(s.sockets))
 }

@@ -12,6 +12,7 @@ import (
 
 	"everpage/cmd/compute/clone"
 	"everpage/cmd/compute/mountserver"
+	"everpage/cmd/compute/postmaster"
 	"everpage/pageapi"
 	"everpage/pageapi/overlay"
 	"everpage/wal/pg"
@@ -22,7 +23,7 @@ const clearTimeout = time.Minute
 
 // server implements primary.Server.
 type server struct {
-	*process
+	*postmaster.Child
 	*launch
 	access  access
 	started chan struct{} // is closed once its postmaster says that it is ready
@@ -33,7 +34,7 @@ type server struct {
 func (s *server) IsOpen() bool {
 	select {
 	case <-s.started:
-		return s.access == asConfigured && !s.hasExited()
+		return s.access == asConfigured && !s.HasExited()
 	default:
 		return false
 	}
@@ -44,9 +45,9 @@ func (s *server) Started() <-chan struct{} { return s.started }
 
 // awaitReady closes started.
 func (s *server) awaitReady() {
-	for statusOf(clone.OverlayOf(s.dir)) != "ready" {
+	for postmaster.PIDFileIn(clone.OverlayOf(s.dir)).Read().Status != "ready" {
 		select {
-		case <-s.exited:
+		case <-s.Child.Exited():
 			return
 		case <-time.After(startPoll):
 		}
@@ -55,10 +56,10 @@ func (s *server) awaitReady() {
 }
 
 // Reload implements primary.Server.
-func (s *server) Reload() { s.signal(syscall.SIGHUP) }
+func (s *server) Reload() { s.Signal(syscall.SIGHUP) }
 
 // Abort implements primary.Server.
-func (s *server) Abort() { go s.home.KillMount(s.dir) }
+func (s *server) Abort() { go s.mounts.Kill(s.dir) }
 
 // Exited implements primary.Server.
 func (s *server) Exited() <-chan struct{} { return s.cleared }
@@ -71,21 +72,14 @@ func (m *Machine) DeliverWAL(ctx context.Context, pages *pageapi.Client, id stri
 
 // mount makes a directory available, within the present limit if that is possible.
 func (m *Machine) mount(ctx context.Context, dir string) error {
-	if err := m.supervise(); err != nil {
-		return err
-	}
-	name, err := m.mounts.FindRestore(ctx, m.describeMount(dir))
-	if err != nil {
-		return err
-	}
-	state, err := m.mounts.Start(ctx, name)
+	entry, err := m.mounts.Mount(ctx, m.describeMount(dir))
 	if err != nil {
 		return err
 	}
 	if limit, _ := overlay.ReadLimit(clone.OverlayOf(dir)); limit == m.Disk {
 		return nil
 	}
-	if err := m.mounts.Resize(ctx, state.Clone, m.Disk); err != nil {
+	if err := m.mounts.Resize(ctx, entry, m.Disk, m.Output); err != nil {
 		m.Log.Warn(`the directory keeps its limit; "everpage history fail-over" makes one with the new limit`, "reason", err)
 	}
 	return nil
@@ -112,11 +106,11 @@ func (m *Machine) link(dir string) error {
 // clearAfter kills what a postmaster leaves behind. A backend can go on answering without it.
 func (m *Machine) clearAfter(s *server, dir string) {
 	defer close(s.cleared)
-	<-s.exited
-	s.signalStopped(syscall.SIGKILL)
+	<-s.Child.Exited()
+	s.KillPaused()
 	ctx, cancel := context.WithTimeout(context.Background(), clearTimeout)
 	defer cancel()
-	if err := m.home.KillServers(ctx, dir); err != nil { // they have their signal, and never run again
+	if err := m.mounts.KillServers(ctx, dir); err != nil { // they have their signal, and never run again
 		m.Log.Warn("processes of the server remain", "error", err)
 	}
 }

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"everpage/cmd/compute/clone"
+	"everpage/cmd/compute/postmaster"
 	"everpage/cmd/internal/keptfiles"
 )
 
@@ -35,11 +36,9 @@ func (l *launch) show(name string) (string, error) {
 	var value, messages strings.Builder
 	cmd := l.command(l.bin, "postgres", slices.Concat([]string{"-C", name}, l.arguments, []string{"-c", "log_line_prefix="})...)
 	cmd.Stdout, cmd.Stderr = &value, &messages
-	p, err := start(cmd)
-	if err != nil {
+	if err := postmaster.Run(cmd); err != nil {
 		return "", err
 	}
-	<-p.exited
 	switch cmd.ProcessState.ExitCode() {
 	case 0:
 		return strings.TrimSpace(value.String()), nil

@@ -2,11 +2,12 @@ package machine
 
 import (
 	"fmt"
-	"os"
 	"regexp"
 	"strings"
 	"syscall"
 	"time"
+
+	"everpage/wal/process"
 )
 
 // This file keeps a shutdown from waiting for ever.
@@ -22,7 +23,7 @@ const (
 
 // ShutDown implements primary.Server.
 func (s *server) ShutDown() {
-	s.process.ShutDown()
+	s.Child.ShutDown()
 	go s.hurry()
 }
 
@@ -31,14 +32,14 @@ func (s *server) hurry() {
 	activity, changed := "", began
 	for {
 		select {
-		case <-s.exited:
+		case <-s.Child.Exited():
 			return
 		case <-time.After(hurryPoll):
 		}
 		if time.Since(began) < consumerWait {
 			continue
 		}
-		children := descendants(s.cmd.Process.Pid)
+		children := process.Descendants(s.PID())
 		endWaits(children)
 		if now := activityOf(children); now != activity {
 			activity, changed = now, time.Now()
@@ -57,15 +58,14 @@ var waiting = regexp.MustCompile(`^postgres: (?:.*?: )?(walsender|archiver) `)
 // endWaits ends the walsenders and the archiver's command. The postmaster takes neither for a crash.
 func endWaits(pids []int) {
 	for _, pid := range pids {
-		title, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid)) // it may have exited
-		match := waiting.FindStringSubmatch(strings.ReplaceAll(string(title), "\x00", " "))
+		match := waiting.FindStringSubmatch(process.Title(pid) + " ")
 		switch {
 		case match == nil:
 		case match[1] == "walsender":
 			_ = syscall.Kill(pid, syscall.SIGTERM) // it may have exited
 		default:
 			_ = syscall.Kill(pid, syscall.SIGTERM)
-			for _, command := range descendants(pid) {
+			for _, command := range process.Descendants(pid) {
 				_ = syscall.Kill(command, syscall.SIGKILL)
 			}
 		}
@@ -74,14 +74,11 @@ func endWaits(pids []int) {
 
 // activityOf returns a text that changes while processes compute, write or exit.
 func activityOf(pids []int) string {
-	const userTime, systemTime = 11, 12 // fields of stat after the command's name, from 0
 	var text strings.Builder
 	for _, pid := range pids {
-		io, _ := os.ReadFile(fmt.Sprintf("/proc/%d/io", pid)) // it may have exited
-		fmt.Fprint(&text, pid, string(io))
-		if fields := statOf(pid); len(fields) > systemTime {
-			fmt.Fprint(&text, fields[userTime], fields[systemTime])
-		}
+		io, _ := process.IO(pid) // it may have exited
+		stat, _ := process.Stat(pid)
+		fmt.Fprintln(&text, pid, io, stat.UTime, stat.STime)
 	}
 	return text.String()
 }

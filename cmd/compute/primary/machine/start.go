@@ -7,11 +7,11 @@ import (
 	"os"
 	"path"
 	"slices"
-	"strings"
 	"time"
 
 	"everpage/cmd/compute/clone"
 	"everpage/cmd/compute/mountserver"
+	"everpage/cmd/compute/postmaster"
 	"everpage/cmd/compute/primary"
 	"everpage/cmd/internal/keptfiles"
 	"everpage/pageapi/overlay"
@@ -170,7 +170,7 @@ func (l *launch) start(ctx context.Context) (primary.Server, error) {
 	if err != nil {
 		return nil, err
 	}
-	s := &server{process: p, launch: l, access: mode, started: make(chan struct{}), cleared: make(chan struct{})}
+	s := &server{Child: p, launch: l, access: mode, started: make(chan struct{}), cleared: make(chan struct{})}
 	go s.awaitReady()
 	go l.clearAfter(s, l.dir)
 	go l.forwardMountLog(l.dir, s.cleared)
@@ -179,18 +179,18 @@ func (l *launch) start(ctx context.Context) (primary.Server, error) {
 }
 
 // startPostmaster waits until the postmaster has loaded its configuration, or has exited.
-func (l *launch) startPostmaster(ctx context.Context, more []string) (_ *process, hasLoaded bool, _ error) {
+func (l *launch) startPostmaster(ctx context.Context, more []string) (_ *postmaster.Child, hasLoaded bool, _ error) {
 	cmd := l.command(l.bin, "postgres", slices.Concat(l.arguments, more)...)
 	cmd.Stdout, cmd.Stderr = l.Output, l.Output
-	p, err := start(cmd)
+	p, err := postmaster.Start(cmd)
 	if err != nil {
 		return nil, false, err
 	}
 	ctx, cancel := context.WithTimeout(ctx, loadTimeout)
 	defer cancel()
-	for statusOf(clone.OverlayOf(l.dir)) == "" && ctx.Err() == nil {
+	for postmaster.PIDFileIn(clone.OverlayOf(l.dir)).Read().Status == "" && ctx.Err() == nil {
 		select {
-		case <-p.exited:
+		case <-p.Exited():
 			return p, false, nil
 		case <-time.After(startPoll):
 		}
@@ -198,23 +198,12 @@ func (l *launch) startPostmaster(ctx context.Context, more []string) (_ *process
 	return p, true, nil
 }
 
-// statusOf returns the status in the postmaster.pid of a directory, which is written once the configuration is loaded.
-func statusOf(dir string) string {
-	const statusLine = 7                   // LOCK_FILE_LINE_PM_STATUS, from 0
-	content, _ := overlay.ReadPIDFile(dir) // it may not exist yet
-	lines := strings.Split(string(content), "\n")
-	if len(lines) <= statusLine {
-		return ""
-	}
-	return strings.TrimSpace(lines[statusLine])
-}
-
 // followReloads records the settings that each reload puts in force, and ends a restricted server once it need not be.
 func (s *server) followReloads() {
 	last := mountserver.LastReload(s.dir)
 	for {
 		select {
-		case <-s.exited:
+		case <-s.Child.Exited():
 			return
 		case <-time.After(reloadPoll):
 		}

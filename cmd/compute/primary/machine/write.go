@@ -6,7 +6,9 @@ import (
 	"os"
 	"time"
 
+	"everpage/cluster/mountmode"
 	"everpage/cmd/compute/clone"
+	"everpage/cmd/compute/restore"
 	"everpage/cmd/compute/takeover"
 	"everpage/cmd/internal/keptfiles"
 	"everpage/cmd/target"
@@ -14,7 +16,6 @@ import (
 	"everpage/pageapi/datadir"
 	"everpage/pageapi/fusefs"
 	"everpage/wal/disk"
-	"everpage/wal/pg"
 )
 
 // This file plans and mounts the directory of a successor.
@@ -26,27 +27,19 @@ const (
 	forkLease = 24 * time.Hour
 )
 
-func (m *Machine) planOptions(dir string, segmentSize uint32, kept *keptSet) (datadir.Options, error) {
-	if least := clone.LeastDisk(segmentSize); m.Disk < least {
-		return datadir.Options{}, fmt.Errorf("--disk %s is too small for WAL segments of %s: specify at least %dMB",
-			pg.PrettySize(m.Disk), pg.PrettySize(int64(segmentSize)), least>>20)
-	}
-	options := datadir.Options{
-		InPlace: true, Mounted: true, Disposable: true, KeepDamage: true, WALKeepSize: clone.WALKeepSize(m.Disk),
-		TablespaceTarget: datadir.TablespacesBeside(dir, nil),
-		LocaleExists:     clone.Locales(),
-		PathExists: func(path string) bool {
-			_, err := os.Stat(path)
-			return err == nil
-		},
-		Overrides: func(settings map[string]string) []datadir.Override {
-			return clone.FitWAL(m.Disk, segmentSize, settings)
-		},
+func (m *Machine) request() restore.Request {
+	return restore.Request{InPlace: true, TakeOver: true, Mount: true, Disk: m.Disk, Mode: mountmode.Disposable}
+}
+
+func (m *Machine) newPlan(pages *pageapi.Client, src *pageapi.Snapshot, dir string, purpose datadir.Purpose, kept *keptSet) (*restore.Plan, error) {
+	plan, err := m.request().NewPlan(pages, src, dir, purpose)
+	if err != nil {
+		return nil, err
 	}
 	if kept.hasConfiguration() {
-		options.Configuration = noConfiguration
+		plan.Options.Configuration = noConfiguration
 	}
-	return options, nil
+	return plan, nil
 }
 
 // adoptSettings gives a tree the settings with which its server will run, if those are kept ones.
@@ -67,9 +60,7 @@ func (m *Machine) adoptSettings(tree *datadir.Tree, kept *keptSet, segmentSize u
 }
 
 func (m *Machine) describeMount(dir string) clone.Restore {
-	r := clone.Restore{
-		Dir: dir, Account: m.Account, Servers: m.Servers, Access: m.Access, Role: pageapi.MountPrimary, Disk: m.Disk, KeepsLimit: true, Disposable: true,
-	}
+	r := m.request().Mounted(dir, m.Account, m.Servers, m.Access)
 	directories, _ := m.Directories() // then none counts
 	for _, d := range directories {
 		r.Reclaimable += disk.Used(clone.OverlayOf(m.dataDir(d.ID)))
@@ -96,9 +87,6 @@ func (m *Machine) Write(ctx context.Context, t *takeover.TakeOver, mountID strin
 	if err := m.makeRoom(); err != nil {
 		return err
 	}
-	if err := m.supervise(); err != nil {
-		return err
-	}
 	src, err := pages.Snapshot(ctx, at)
 	if err != nil {
 		return err
@@ -107,7 +95,7 @@ func (m *Machine) Write(ctx context.Context, t *takeover.TakeOver, mountID strin
 	if err != nil {
 		return err
 	}
-	options, err := m.planOptions(dir, src.SegmentSize(), kept)
+	plan, err := m.newPlan(pages, src, dir, datadir.Purpose{Latest: !t.HasTarget, TakeOver: t.ID}, kept)
 	if err != nil {
 		return err
 	}
@@ -119,21 +107,19 @@ func (m *Machine) Write(ctx context.Context, t *takeover.TakeOver, mountID strin
 	} else if in, err = kept.inherit(ctx, t, src); err != nil {
 		return err
 	}
-	options.Inheritance = &in.Inheritance
-	options.Purpose = datadir.Purpose{Latest: !t.HasTarget, TakeOver: t.ID}
-	tree, err := pages.PlanDirectory(ctx, src, options, forkLease)
-	if err != nil {
+	plan.Options.Inheritance = &in.Inheritance
+	if err := plan.Reserve(ctx, forkLease); err != nil {
 		return err
 	}
+	tree := plan.Tree
 	m.adoptSettings(tree, kept, src.SegmentSize())
 	kept.noteLosses(in, t, tree)
-	takeover.CarryFreeSpace(ctx, pages, src, tree, !t.HasTarget)
 	if err := m.owner().Claim(fusefs.WALPoint(dir)); err != nil {
 		return err
 	}
 	mount := m.describeMount(dir)
 	mount.MountID = mountID
-	if _, err := m.mounts.MountRestore(ctx, pages, mount, src.Position().Branch, tree); err != nil {
+	if err := m.mounts.Create(ctx, pages, mount, src.Position().Branch, tree); err != nil {
 		return err
 	}
 	m.logDirectory(tree, kept)

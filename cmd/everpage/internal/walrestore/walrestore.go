@@ -255,7 +255,7 @@ func (r Request) markArchived(name string) error {
 // extend appends to the server's own file from an offset on, in place: a cascading walsender may have it open.
 func extend(path string, fetched, own []byte, from int) error {
 	if len(own) != len(fetched) {
-		return replace(path, fetched)
+		return disk.Replace(path, fetched)
 	}
 	f, err := os.OpenFile(path, os.O_WRONLY, 0)
 	if err != nil {
@@ -270,22 +270,4 @@ func extend(path string, fetched, own []byte, from int) error {
 	return errors.Join(err, f.Sync(), f.Close())
 }
 
-func (r Request) deliver(content []byte) error { return replace(r.Path, content) }
-
-// replace writes a file atomically and durably.
-func replace(path string, content []byte) error {
-	partial := path + ".everpage"
-	defer os.Remove(partial)
-	f, err := os.Create(partial)
-	if err != nil {
-		return err
-	}
-	_, err = f.Write(content)
-	if err := errors.Join(err, f.Sync(), f.Close()); err != nil {
-		return err
-	}
-	if err := os.Rename(partial, path); err != nil {
-		return err
-	}
-	return disk.Sync(filepath.Dir(path))
-}
+func (r Request) deliver(content []byte) error { return disk.Replace(r.Path, content) }

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"everpage/chunk/ingest"
+	"everpage/wal/disk"
 	"everpage/wal/pg"
 	"everpage/wal/retry"
 )
@@ -57,10 +58,7 @@ func (q queue) write(path string) error {
 	if err != nil {
 		return err
 	}
-	if err := os.WriteFile(path+".new", text, 0o600); err != nil {
-		return err
-	}
-	return os.Rename(path+".new", path)
+	return disk.Swap(path, text)
 }
 
 // Save writes the queue to its file. Call it once ingest and Run have ended.

@@ -4,16 +4,15 @@ import (
 	"context"
 	"errors"
 	"slices"
-	"strings"
 	"time"
 
 	"everpage/backup"
 	"everpage/cluster"
 	"everpage/cluster/command"
 	"everpage/cluster/fsm"
+	"everpage/cluster/mountmode"
 	"everpage/cmd/internal/shutdownfiles"
 	"everpage/cmd/node/internal/duty"
-	"everpage/pageapi"
 	"everpage/wal/retry"
 )
 
@@ -59,11 +58,11 @@ func (c *Coordinator) proposeUnlessOutdated(ctx context.Context, cmd command.Com
 	return err
 }
 
-func isDisposable(l fsm.Lease) bool { return strings.HasPrefix(l.Mount.ID, pageapi.DisposableMount) }
+func isDisposable(l fsm.Lease) bool { return mountmode.IsDisposableID(l.Mount.ID) }
 
 // IsReplacedMount reports whether a mount is a replaced directory of "everpage primary", which gets no lease.
 func IsReplacedMount(s *cluster.State, mountID string) bool {
-	return strings.HasPrefix(mountID, pageapi.DisposableMount) && fsm.StandingOf(s, shutdownfiles.TakeOverID(mountID)) == fsm.DirectoryReplaced
+	return mountmode.IsDisposableID(mountID) && fsm.StandingOf(s, shutdownfiles.TakeOverID(mountID)) == fsm.DirectoryReplaced
 }
 
 func isOfReplaced(s *cluster.State, l fsm.Lease) bool { return IsReplacedMount(s, l.Mount.ID) }

@@ -212,13 +212,13 @@ func (c *Coordinator) WhyUnreachable(ctx context.Context) string {
 		report := reports[m.ID]
 		if m.ID == c.cluster.ID() {
 			own := c.follow.Status()
-			report = &pb.NodeProgress{FollowState: own.State, FollowMessage: own.Message}
+			report = &pb.NodeProgress{FollowState: own.State, LacksSender: own.LacksSender()}
 		}
 		switch {
 		case report == nil && c.isAlive(m):
 			others++
 		case report == nil:
-		case follow.LacksSender(report.FollowMessage), report.GetFeeder() != "":
+		case report.LacksSender, report.GetFeeder() != "":
 			unconnected = append(unconnected, m.Name)
 		case report.FollowState == follow.StateStreaming:
 			others++

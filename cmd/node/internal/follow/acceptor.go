@@ -211,9 +211,6 @@ func (f *Follower) standing(s *cluster.State, w *feed) *walproto.Standing {
 
 var errNoSender = errors.New(`the mount of "everpage primary" is not connected`)
 
-// LacksSender reports whether the message of a node's status says that it only waits for the mount.
-func LacksSender(message string) bool { return message == errNoSender.Error() }
-
 // reportSender keeps the status current on a member of the quorum, until ctx ends.
 func (f *feed) reportSender(ctx context.Context) error {
 	for {
@@ -221,7 +218,7 @@ func (f *feed) reportSender(ctx context.Context) error {
 		case failure != nil:
 			f.status.setFailed(stateWaiting, "could not store the primary's WAL: "+(*failure).Error(), *failure)
 		case f.acceptor.progress() == nil:
-			f.status.set(stateWaiting, errNoSender.Error())
+			f.status.setFailed(stateWaiting, errNoSender.Error(), errNoSender)
 		default:
 			f.status.set(StateStreaming, "")
 			f.config.Trigger()

@@ -17,7 +17,7 @@ import (
 // This file checks the prerequisites for attaching a primary. It changes neither the primary nor the cluster.
 
 // Check is the result of checking one prerequisite for following a primary.
-type Check struct{ Name, Level, Message, Remedy string }
+type Check struct{ Name, Level, Message, Remedy, Value, SQLState string }
 
 // Preflight checks the prerequisites for following a primary.
 func (a *Attacher) Preflight(ctx context.Context, conninfo string, kind pg.ServerKind) ([]Check, error) {
@@ -94,7 +94,9 @@ func (f *Follower) CheckSender(ctx context.Context) []Check {
 func checksOf(needs []stream.Need) (checks []Check) {
 	for _, n := range needs {
 		level := cmp.Or(map[stream.NeedState]string{stream.Met: levelOK, stream.Missing: LevelError}[n.State], levelWarning)
-		checks = append(checks, Check{Name: n.What, Level: level, Message: describeNeed(n), Remedy: strings.Join(n.Fix, "\n")})
+		checks = append(checks, Check{
+			Name: n.What, Level: level, Message: describeNeed(n), Remedy: strings.Join(n.Fix, "\n"), Value: n.Have, SQLState: n.SQLState,
+		})
 	}
 	return checks
 }

@@ -264,3 +264,6 @@ func (f *Follower) WatchDuties(ctx context.Context) error {
 	}
 	return context.Cause(ctx)
 }
+
+// LacksSender reports whether the node only waits for the mount of "everpage primary".
+func (s Status) LacksSender() bool { return errors.Is(s.Cause, errNoSender) }

@@ -64,7 +64,7 @@ func budgetToWire(s diskcache.Status) *pb.DiskBudget {
 
 func checksToWire(list []follow.Check) (out []*pb.Preflight) {
 	for _, c := range list {
-		out = append(out, &pb.Preflight{Name: c.Name, Level: c.Level, Message: c.Message, Remedy: c.Remedy})
+		out = append(out, &pb.Preflight{Name: c.Name, Level: c.Level, Message: c.Message, Remedy: c.Remedy, Value: c.Value, Sqlstate: c.SQLState})
 	}
 	return out
 }

@@ -3,6 +3,7 @@ package rpc
 import (
 	"context"
 	"fmt"
+	"os"
 	"slices"
 	"time"
 
@@ -16,6 +17,7 @@ import (
 	"everpage/wal"
 	"everpage/wal/disk"
 	"everpage/wal/pg"
+	"everpage/wal/process"
 )
 
 // nodeService answers other nodes.
@@ -57,11 +59,12 @@ func (s *nodeService) State(ctx context.Context, r *pb.StateRequest) (*pb.StateR
 func (n *Services) progress() *pb.NodeProgress {
 	st := n.store.Stats()
 	follow := n.follow.Status()
+	self, _ := process.Stat(os.Getpid()) // it is zero where the system does not tell
 	p := &pb.NodeProgress{
 		Id: n.cluster.ID(), Version: n.opt.Version, UptimeSeconds: uint64(time.Since(n.opt.Started).Seconds()),
-		StoreBytes: st.DiskBytes, SpoolBytes: uint64(disk.Length(n.opt.Spool)), RssBytes: rss(),
+		StoreBytes: st.DiskBytes, SpoolBytes: uint64(disk.Length(n.opt.Spool)), RssBytes: uint64(self.ResidentMemory()),
 		FollowState: follow.State, FollowMessage: follow.Message, Feeder: &follow.Feeder, Warnings: slices.Concat(follow.Warnings, n.cluster.Warnings()),
-		Collecting: collectingToWire(n.retention.Status()), RedoVersion: redo.Version,
+		Collecting: collectingToWire(n.retention.Status()), RedoVersion: redo.Version, LacksSender: follow.LacksSender(),
 	}
 	if free, err := disk.Free(n.opt.Data); err == nil {
 		p.DiskFreeBytes = free

@@ -536,6 +536,8 @@ type Preflight struct {
 	Level         string                 `protobuf:"bytes,2,opt,name=level,proto3" json:"level,omitempty"` // ok, warning, error
 	Message       string                 `protobuf:"bytes,3,opt,name=message,proto3" json:"message,omitempty"`
 	Remedy        string                 `protobuf:"bytes,4,opt,name=remedy,proto3" json:"remedy,omitempty"`
+	Value         string                 `protobuf:"bytes,5,opt,name=value,proto3" json:"value,omitempty"`       // that a setting has
+	Sqlstate      string                 `protobuf:"bytes,6,opt,name=sqlstate,proto3" json:"sqlstate,omitempty"` // with which the server has refused a connection
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -594,6 +596,20 @@ func (x *Preflight) GetMessage() string {
 func (x *Preflight) GetRemedy() string {
 	if x != nil {
 		return x.Remedy
+	}
+	return ""
+}
+
+func (x *Preflight) GetValue() string {
+	if x != nil {
+		return x.Value
+	}
+	return ""
+}
+
+func (x *Preflight) GetSqlstate() string {
+	if x != nil {
+		return x.Sqlstate
 	}
 	return ""
 }
@@ -7373,12 +7389,14 @@ const file_everpage_v1_admin_proto_rawDesc = "" +
 	"\n" +
 	"sort_order\x18\x04 \x01(\tR\tsortOrder\x12\x1f\n" +
 	"\vsegment_lsn\x18\x05 \x01(\x04R\n" +
-	"segmentLsn\"g\n" +
+	"segmentLsn\"\x99\x01\n" +
 	"\tPreflight\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
 	"\x05level\x18\x02 \x01(\tR\x05level\x12\x18\n" +
 	"\amessage\x18\x03 \x01(\tR\amessage\x12\x16\n" +
-	"\x06remedy\x18\x04 \x01(\tR\x06remedy\"P\n" +
+	"\x06remedy\x18\x04 \x01(\tR\x06remedy\x12\x14\n" +
+	"\x05value\x18\x05 \x01(\tR\x05value\x12\x1a\n" +
+	"\bsqlstate\x18\x06 \x01(\tR\bsqlstate\"P\n" +
 	"\x13AcceptServerRequest\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x1f\n" +
 	"\vnew_history\x18\x02 \x01(\bR\n" +

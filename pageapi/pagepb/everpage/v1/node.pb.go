@@ -491,7 +491,8 @@ type NodeProgress struct {
 	MayRestoreWal       bool                   `protobuf:"varint,20,opt,name=may_restore_wal,json=mayRestoreWal,proto3" json:"may_restore_wal,omitempty"` // the node has a restore command, and has not found that WAL missing from its archive
 	PageReads           *PageReads             `protobuf:"bytes,21,opt,name=page_reads,json=pageReads,proto3" json:"page_reads,omitempty"`
 	UnusualTransactions uint64                 `protobuf:"varint,22,opt,name=unusual_transactions,json=unusualTransactions,proto3" json:"unusual_transactions,omitempty"`
-	Feeder              *string                `protobuf:"bytes,23,opt,name=feeder,proto3,oneof" json:"feeder,omitempty"` // as in NodeStatus
+	Feeder              *string                `protobuf:"bytes,23,opt,name=feeder,proto3,oneof" json:"feeder,omitempty"`                         // as in NodeStatus
+	LacksSender         bool                   `protobuf:"varint,24,opt,name=lacks_sender,json=lacksSender,proto3" json:"lacks_sender,omitempty"` // it only waits for the mount of "everpage primary"
 	unknownFields       protoimpl.UnknownFields
 	sizeCache           protoimpl.SizeCache
 }
@@ -671,6 +672,13 @@ func (x *NodeProgress) GetFeeder() string {
 		return *x.Feeder
 	}
 	return ""
+}
+
+func (x *NodeProgress) GetLacksSender() bool {
+	if x != nil {
+		return x.LacksSender
+	}
+	return false
 }
 
 type BranchProgress struct {
@@ -2149,7 +2157,7 @@ const file_everpage_v1_node_proto_rawDesc = "" +
 	"\asources\x18\x02 \x03(\v2'.everpage.v1.StateResponse.SourcesEntryR\asources\x1aS\n" +
 	"\fSourcesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12-\n" +
-	"\x05value\x18\x02 \x01(\v2\x17.everpage.v1.SourceHostR\x05value:\x028\x01\"\xf7\x06\n" +
+	"\x05value\x18\x02 \x01(\v2\x17.everpage.v1.SourceHostR\x05value:\x028\x01\"\x9a\a\n" +
 	"\fNodeProgress\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x18\n" +
 	"\aversion\x18\x03 \x01(\tR\aversion\x12%\n" +
@@ -2177,7 +2185,8 @@ const file_everpage_v1_node_proto_rawDesc = "" +
 	"\n" +
 	"page_reads\x18\x15 \x01(\v2\x16.everpage.v1.PageReadsR\tpageReads\x121\n" +
 	"\x14unusual_transactions\x18\x16 \x01(\x04R\x13unusualTransactions\x12\x1b\n" +
-	"\x06feeder\x18\x17 \x01(\tH\x00R\x06feeder\x88\x01\x01B\t\n" +
+	"\x06feeder\x18\x17 \x01(\tH\x00R\x06feeder\x88\x01\x01\x12!\n" +
+	"\flacks_sender\x18\x18 \x01(\bR\vlacksSenderB\t\n" +
 	"\a_feederJ\x04\b\x02\x10\x03J\x04\b\t\x10\n" +
 	"R\x04nameR\rapplied_index\"\xc3\x02\n" +
 	"\x0eBranchProgress\x12\x16\n" +

@@ -1,4 +1,4 @@
-package main
+package restore
 
 import (
 	"cmp"
@@ -9,6 +9,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/prometheus/procfs"
 	"golang.org/x/sys/unix"
 
 	"everpage/cmd/internal/hint"
@@ -17,9 +18,9 @@ import (
 // startCommand starts a server on a restored directory. Its configuration has its source's port and socket
 // directory. Where another server has the port now, or the directory is not for whoever starts this one, the command
 // names others. A copy that takes its source's place takes its address, too.
-func (r *restore) startCommand(dir string, settings map[string]string, o owner) string {
+func (r *Restore) startCommand(dir string, settings map[string]string, o owner) string {
 	var options []string
-	if !r.inPlace {
+	if !r.InPlace {
 		port, err := strconv.Atoi(settings["port"])
 		if err != nil {
 			port = 5432
@@ -30,7 +31,7 @@ func (r *restore) startCommand(dir string, settings map[string]string, o owner) 
 			options = append(options, "-k "+sockets)
 		}
 		find := freePort
-		if r.g.backup != nil {
+		if r.Backup != nil {
 			find = unlistedPort
 		}
 		if free := find(port, sockets); free != port {
@@ -88,20 +89,20 @@ func freePort(port int, sockets string) int {
 
 // unlistedPort is freePort for a command that must neither listen nor connect. It reads the kernel's tables of sockets.
 func unlistedPort(port int, sockets string) int {
-	const localAddress, state, listening = 1, 3, "0A" // see proc_net(5)
-	taken := map[string]bool{}
-	for _, table := range []string{"/proc/net/tcp", "/proc/net/tcp6"} {
-		text, _ := os.ReadFile(table) // without it, the sockets of servers still count
-		for line := range strings.Lines(string(text)) {
-			if fields := strings.Fields(line); len(fields) > state && fields[state] == listening {
-				_, hexPort, _ := strings.Cut(fields[localAddress], ":")
-				taken[hexPort] = true
+	const listening = 10 // TCP_LISTEN
+	taken := map[int]bool{}
+	if proc, err := procfs.NewDefaultFS(); err == nil { // without it, the sockets of servers still count
+		v4, _ := proc.NetTCP()
+		v6, _ := proc.NetTCP6()
+		for _, socket := range append(v4, v6...) {
+			if socket.St == listening {
+				taken[int(socket.LocalPort)] = true
 			}
 		}
 	}
 	for p := port; p < 1<<16; p++ {
 		_, err := os.Lstat(filepath.Join(sockets, fmt.Sprintf(".s.PGSQL.%d", p)))
-		if err != nil && !taken[fmt.Sprintf("%04X", p)] {
+		if err != nil && !taken[p] {
 			return p
 		}
 	}

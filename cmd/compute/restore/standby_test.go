@@ -1,4 +1,4 @@
-package main
+package restore
 
 import (
 	"cmp"
@@ -28,7 +28,7 @@ import (
 
 func TestStandbyThatLosesItsWALDuringTheCopyCannotStart(t *testing.T) {
 	r := newStandbyRestore(t)
-	src, err := r.client.Snapshot(t.Context(), pageapi.Position{Branch: 1, LSN: emptyHistoryEnd})
+	src, err := r.Client.Snapshot(t.Context(), pageapi.Position{Branch: 1, LSN: emptyHistoryEnd})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -50,8 +50,8 @@ func TestStandbyThatCannotRunItsRestoreCommandIsRefused(t *testing.T) {
 		t.Skip("only root restores for another user")
 	}
 	r := newStandbyRestore(t)
-	r.g.access.TLS.Key = filepath.Join(t.TempDir(), "key")
-	if err := os.WriteFile(r.g.access.TLS.Key, nil, 0o600); err != nil {
+	r.Access.TLS.Key = filepath.Join(t.TempDir(), "key")
+	if err := os.WriteFile(r.Access.TLS.Key, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
 	// The error names the key, or the test binary if that is private too.
@@ -62,7 +62,7 @@ func TestStandbyThatCannotRunItsRestoreCommandIsRefused(t *testing.T) {
 }
 
 // newStandbyRestore returns a restore from a node that has an empty history, and has removed its WAL.
-func newStandbyRestore(t *testing.T) *restore {
+func newStandbyRestore(t *testing.T) *Restore {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -70,13 +70,19 @@ func newStandbyRestore(t *testing.T) *restore {
 	}
 	history := emptyHistory{address: l.Addr().String()}
 	pagetest.Serve(t, l, pageapi.NewServer(history).WithCluster(history), removedWAL{})
-	client, err := clientOf([]string{history.address}, link.Access{Insecure: true})
+	client, err := pageapi.NewClientWith([]string{history.address}, &link.Dialer{Plain: func(string) bool { return true }})
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { client.Close() })
-	return &restore{g: &globals{quiet: true, timeout: time.Minute}, at: &targetFlags{}, client: client, standby: true}
+	env := Env{Client: client, Timeout: time.Minute, NewProgress: func() Progress { return noProgress{} }}
+	return &Restore{Request: Request{Standby: true}, Env: env}
 }
+
+type noProgress struct{}
+
+func (noProgress) Show(string, int64, int64, string) {}
+func (noProgress) Done()                             {}
 
 type removedWAL struct {
 	pb.UnimplementedAdminServiceServer

@@ -1,4 +1,4 @@
-package main
+package restore
 
 import (
 	"testing"
@@ -7,7 +7,7 @@ import (
 )
 
 func TestRestoreWarnsOfItsConfiguration(t *testing.T) {
-	r := &restore{g: &globals{}}
+	r := &Restore{}
 	rules := []datadir.ConfigFile{{Path: "pg_hba.conf"}}
 	for want, c := range []*datadir.Cluster{
 		{Files: rules, FilesKnown: datadir.AllFilesKnown},
