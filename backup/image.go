@@ -172,49 +172,6 @@ func (u *Uploader) uploadImage(ctx context.Context, old Current, m *Manifest, at
 	return *next.Image, g.finish(ctx)
 }
 
-// DropImages removes the image layers in corrupt or missing objects from the manifests, and returns their number. A
-// shard with any other layer in those objects keeps them, because their intact parts may be the only copy. Any node may
-// call it, also during Run.
-func (u *Uploader) DropImages(ctx context.Context, corrupt []string) (dropped int, err error) {
-	if len(corrupt) == 0 {
-		return 0, nil
-	}
-	if u.opt.Owns != nil {
-		if err := u.opt.Owns(ctx); err != nil {
-			return 0, err
-		}
-	}
-	damaged := func(l Layer) bool { return slices.Contains(corrupt, l.Object) }
-	for _, branch := range u.branches() {
-		for _, shard := range allShards(u.opt.History.Shards()) {
-			n, failed := u.dropImages(ctx, shardKey{branch, shard}, damaged)
-			if dropped, err = dropped+n, cmp.Or(err, failed); isUnavailable(failed) {
-				return dropped, err
-			}
-		}
-	}
-	if dropped > 0 {
-		err = errors.Join(err, u.writeRoot(ctx))
-	}
-	return dropped, err
-}
-
-func (u *Uploader) dropImages(ctx context.Context, key shardKey, damaged func(Layer) bool) (int, error) {
-	old := u.opt.Registry.Current(key.branch, key.shard)
-	if old.Ref == "" {
-		return 0, nil
-	}
-	m, err := ReadManifest(ctx, u.opt.Store, old.Ref)
-	if err != nil || !slices.ContainsFunc(m.Images(), damaged) || slices.ContainsFunc(m.Layers, damaged) {
-		return 0, err
-	}
-	next := m.withoutImages(damaged)
-	if err := u.republish(ctx, key, old, next); err != nil {
-		return 0, err
-	}
-	return len(m.Images()) - len(next.Images()), nil
-}
-
 // withoutImages returns a copy of a manifest that lacks some image layers.
 func (m *Manifest) withoutImages(drop func(Layer) bool) *Manifest {
 	next := *m

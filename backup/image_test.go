@@ -136,16 +136,6 @@ func TestOlderImageLayers(t *testing.T) {
 		t.Errorf("with the horizon after the first of %v, the older image layers are %v", m.OlderImages, after.OlderImages)
 	}
 	scrubbed(t, objects, dir, 0)
-
-	lost = after.Images()[0]
-	w.check(objects.Delete(t.Context(), lost.Object))
-	for want, corrupt := range [][]string{{lost.Object, after.Layers[0].Object}, {lost.Object}} {
-		if n, err := u.DropImages(t.Context(), corrupt); n != want || err != nil {
-			t.Errorf("with %v corrupt, %d image layers were dropped, want %d: %v", corrupt, n, want, err)
-		}
-	}
-	scrubbed(t, objects, dir, 0)
-	verify()
 }
 
 // A fill of recent history needs no layer below the newest image layer, or below the previous one if that is lost.

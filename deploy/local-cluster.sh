@@ -25,7 +25,7 @@ usage: $0 COMMAND
   EVERPAGE_CLUSTER_PGPORT   the primary's port (default: 5439 if it is free)
   EVERPAGE_CLUSTER_SCALE    pgbench's scale (default: 5; with --disk, 40, which is about 600 MB)
 
-If root names a directory below another user's, the copies of --disk are in /var/tmp; "stop" deletes them, too.
+If root names a directory below another user's, the agents of --disk are in /var/tmp; "stop" deletes them, too.
 
 PostgreSQL 14 or later must be installed. The script uses the initdb in PATH, or else the newest packaged server.
 END
@@ -202,16 +202,16 @@ start_plain_primary() {
 	await primary "the primary" sql 'SELECT 1'
 }
 
-# A database on the nodes. Its two copies are the processes primary and primary2; either may be the spare.
+# A database on the nodes. Its two agents are the processes primary and primary2; either may be the spare.
 
 # As root, "everpage primary" refuses a directory that another user could replace.
-copies=$dir
+agents=$dir
 if [ "$(id -u)" = 0 ]; then
 	parent=$dir
 	until [ "$parent" = / ]; do
 		parent=$(dirname "$parent")
 		if [ -e "$parent" ] && [ ! -O "$parent" ]; then
-			copies=/var/tmp/everpage-copies-$(cksum <<<"$dir" | cut -d ' ' -f 1)
+			agents=/var/tmp/everpage-agents-$(cksum <<<"$dir" | cut -d ' ' -f 1)
 		fi
 	done
 fi
@@ -221,11 +221,11 @@ has_role() { client status | grep "^$1 .* at $(address "$2")\$"; }
 has_any_role() { has_role holder "$1" || has_role spare "$1"; }
 is_serving() { has_role holder "$1" && grep '^holder: ' "$dir/$1.log" && sql 'SELECT 1'; }
 
-start_copy() {
+start_agent() {
 	local user=()
 	[ "$(id -u)" != 0 ] || user=(--user "$account")
 	: >"$dir/$1.log"
-	background "$1" "$everpage" primary "$copies/$1" --disk "$(cat "$dir/limit")" --create --advertise "$(address "$1")" \
+	background "$1" "$everpage" primary "$agents/$1" --disk "$(cat "$dir/limit")" --create --advertise "$(address "$1")" \
 		--server "$(servers)" --token-file "$dir/token" --pg-bin "$bin" "${user[@]}" -- -k /tmp -c "hba_file=$dir/pg_hba.conf"
 	await "$1" "the nodes to list it" has_any_role "$1"
 }
@@ -234,12 +234,12 @@ create_database() {
 	printf '%s\n' 'local all all trust' 'host all,replication all 127.0.0.1/32 trust' >"$dir/pg_hba.conf"
 	chmod 644 "$dir/pg_hba.conf"
 	(umask 077 && client cert token db >"$dir/token")
-	start_copy primary
+	start_agent primary
 	await primary "the database" is_serving primary
-	start_copy primary2
+	start_agent primary2
 }
 
-# record_holder notes which copy runs the database. If none does, the earlier record stays.
+# record_holder notes which agent runs the database. If none does, the earlier record stays.
 record_holder() {
 	local name
 	for name in primary primary2; do
@@ -249,15 +249,15 @@ record_holder() {
 	done
 }
 
-# resume_database starts the last holder first. The other copy would take over, which empties unlogged tables.
+# resume_database starts the last holder first. The other agent would take over, which empties unlogged tables.
 resume_database() {
 	local holder=primary spare=primary2
 	if grep -qsx primary2 "$dir/holder"; then
 		holder=primary2 spare=primary
 	fi
-	start_copy "$holder"
+	start_agent "$holder"
 	await "$holder" "the database" is_serving "$holder"
-	start_copy "$spare"
+	start_agent "$spare"
 }
 
 move() {
@@ -267,7 +267,7 @@ move() {
 	(($(running_nodes) >= 2)) || fail "a move needs at least two running nodes; start another with: $0 restart NODE"
 	use_postgres "$(cat "$dir/programs")"
 	for name in primary primary2; do
-		alive "$name" || start_copy "$name"
+		alive "$name" || start_agent "$name"
 	done
 	if has_role holder primary2 >/dev/null; then
 		old=primary2 new=primary
@@ -276,16 +276,16 @@ move() {
 	terminate "$old" TERM
 	await "$new" "the spare to take over" is_serving "$new"
 	record_holder
-	start_copy "$old"
+	start_agent "$old"
 	start_pgbench
-	echo "the primary runs in $copies/$new, within $(cat "$dir/limit")"
+	echo "the primary runs in $agents/$new, within $(cat "$dir/limit")"
 	echo "connect with: psql '$(url)'"
 }
 
-# remove_mounts unmounts what a killed copy has left.
+# remove_mounts unmounts what a killed agent has left.
 remove_mounts() {
 	local data
-	for data in "$copies"/primary*/data-*.everpage; do
+	for data in "$agents"/primary*/data-*.everpage; do
 		umount -l "${data%.everpage}" 2>/dev/null || fusermount3 -uz "${data%.everpage}" 2>/dev/null || true
 	done
 }
@@ -501,7 +501,7 @@ stop() {
 		return
 	fi
 	stop_processes
-	rm -rf "$dir" "$copies"
+	rm -rf "$dir" "$agents"
 	echo "stopped the cluster, and deleted $dir"
 }
 

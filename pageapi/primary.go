@@ -31,7 +31,7 @@ const (
 	watchPatience = 3 * time.Second
 )
 
-// WatchPrimary returns what a copy needs for its next step. With req.Known, it waits a moment for a change.
+// WatchPrimary returns what an agent needs for its next step. With req.Known, it waits a moment for a change.
 func (c *Client) WatchPrimary(ctx context.Context, req *pb.WatchPrimaryRequest) (*pb.PrimaryView, error) {
 	return onAnyNode(ctx, c, watchPatience, pb.AdminServiceClient.WatchPrimary, req)
 }

@@ -183,25 +183,6 @@ func (s *Spool) openForReading(number uint64) error {
 	return nil
 }
 
-// LastPage returns the last page of durable WAL, truncated at Durable, or nil if nothing is durable. A server that
-// continues this WAL must have the same bytes.
-func (s *Spool) LastPage() (at pg.LSN, page []byte, err error) {
-	end := s.Durable()
-	if end == 0 || end == s.First() {
-		return 0, nil, s.Err()
-	}
-	at = (end - 1) &^ (pg.BlockSize - 1)
-	page = make([]byte, end-at)
-	for n := 0; n < len(page); {
-		m, err := s.readUpTo(page[n:], at+pg.LSN(n), end)
-		if err != nil {
-			return 0, nil, err
-		}
-		n += m
-	}
-	return at, page, nil
-}
-
 // Trim removes the segments that end at or before LSN before, oldest first, and returns how many. The newest durable
 // WAL is always kept.
 func (s *Spool) Trim(before pg.LSN) (int, error) {

@@ -576,10 +576,6 @@ func TestSpoolTrim(t *testing.T) {
 	if n, err := s.Trim(w.End() + 100<<20); err != nil || n == 0 {
 		t.Fatalf("trimmed %d, %v", n, err)
 	}
-	at, page, err := s.LastPage()
-	if err != nil || at+pg.LSN(len(page)) != w.End() || !bytes.Equal(page, w.Bytes()[at-w.Base():]) {
-		t.Fatalf("last page: %s, %d bytes, %v", at, len(page), err)
-	}
 	holds(t, s, w)
 	names, err := fs.List(spoolDir)
 	if err != nil || len(names) != 1 {

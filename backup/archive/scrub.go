@@ -133,21 +133,6 @@ func (inv *Inventory) covers(k key, o object) bool {
 	return at >= end
 }
 
-// Obsolete lists the pieces of segments that have since been archived whole.
-func (inv *Inventory) Obsolete() []string {
-	var out []string
-	for _, l := range inv.segments {
-		if !l[0].whole() {
-			continue
-		}
-		for _, o := range l[1:] {
-			out = append(out, o.name)
-		}
-	}
-	slices.Sort(out)
-	return out
-}
-
 // Before lists obsolete pieces and the objects of segments that precede the one containing lsn-1, if they predate
 // older. That segment is kept even if it ends at lsn, because a node that resumes there compares its last page to
 // verify the primary. Each timeline has an LSN of its own.

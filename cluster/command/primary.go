@@ -10,10 +10,10 @@ import (
 	"everpage/wal/pg"
 )
 
-// This file has the state and the commands of "everpage primary". They require fsm.PrimaryFormat. A copy is one process of
+// This file has the state and the commands of "everpage primary". They require fsm.PrimaryFormat. An agent is one process of
 // that command, and a directory is known by the ID of the take-over that has created it.
 
-// Primary is what a source knows of the copies. A root records only the names of their machines.
+// Primary is what a source knows of the agents. A root records only the names of their machines.
 type Primary struct {
 	Lock Lock `json:",omitzero"`
 	// Barred are the last tenures that were given up; a delayed request must not revive one. Before fsm.SenderFormat, that is
@@ -44,18 +44,18 @@ type Primary struct {
 	Order     Order    `json:",omitzero"`
 	Pending   Failover `json:",omitzero"` // goes with a pending take-over that is unattended
 	Last      Failover `json:",omitzero"`
-	Server    string   `json:",omitempty"` // PrimaryCopy.Name of the last holder whose server the nodes have followed
+	Server    string   `json:",omitempty"` // PrimaryAgent.Name of the last holder whose server the nodes have followed
 }
 
-// PrimaryCopy describes a copy.
-type PrimaryCopy struct {
+// PrimaryAgent describes an agent.
+type PrimaryAgent struct {
 	Name    string // its machine and directory, for display
 	Address string // of its server
 }
 
 // Lock is the primary lock. It is free if Tenure is empty.
 type Lock struct {
-	PrimaryCopy
+	PrimaryAgent
 	Tenure    string // random, and new for each acquisition
 	Directory string // empty while the database is being created
 	Period    time.Duration
@@ -63,8 +63,8 @@ type Lock struct {
 	Starting  bool   `json:",omitempty"` // as in the last HoldLock
 }
 
-// IsKnownAs accepts a copy's name, its host name, its address and the host of that.
-func (c PrimaryCopy) IsKnownAs(name string) bool {
+// IsKnownAs accepts an agent's name, its host name, its address and the host of that.
+func (c PrimaryAgent) IsKnownAs(name string) bool {
 	machine, _, _ := strings.Cut(c.Name, ":")
 	host, _, _ := net.SplitHostPort(c.Address) // it is valid
 	return slices.Contains([]string{c.Name, machine, c.Address, host}, name)
@@ -72,16 +72,16 @@ func (c PrimaryCopy) IsKnownAs(name string) bool {
 
 // Claim asks for the lock.
 type Claim struct {
-	PrimaryCopy
+	PrimaryAgent
 	Tenure string
 	Period time.Duration
 	// Expired is a Lock.Renewed that the proposing node has seen unchanged for the lock's period, or 0.
 	Expired uint64 `json:",omitempty"`
 }
 
-// Spare is a copy that waits for the lock.
+// Spare is an agent that waits for the lock.
 type Spare struct {
-	PrimaryCopy
+	PrimaryAgent
 	Problem    string `json:",omitempty"` // why it could not take over
 	Forgotten  bool   `json:",omitempty"` // the problem is a server whose take-over a recovery has lost
 	ReportedUS int64  // µs since 1970
@@ -113,7 +113,7 @@ func (q Quorum) String() string {
 	return "ANY " + strconv.Itoa(q.Majority()) + " (" + strings.Join(names, ", ") + ")"
 }
 
-// HandOver identifies the server that an administrator has allowed the copies to succeed.
+// HandOver identifies the server that an administrator has allowed the agents to succeed.
 type HandOver struct {
 	SystemIdentifier uint64
 	Timeline         pg.TimelineID
@@ -123,7 +123,7 @@ type HandOver struct {
 type Order struct {
 	ID    string // random; empty: there is none
 	Force bool   `json:",omitempty"` // it accepts the loss of commits
-	// To is the PrimaryCopy.Name of the wanted successor, if any. It requires fsm.SenderFormat.
+	// To is the PrimaryAgent.Name of the wanted successor, if any. It requires fsm.SenderFormat.
 	To string `json:",omitempty"`
 	// DiscardUnlogged accepts the loss of unlogged rows. It requires fsm.SenderFormat.
 	DiscardUnlogged bool     `json:",omitempty"`
@@ -132,7 +132,7 @@ type Order struct {
 
 // Failover describes an unattended take-over.
 type Failover struct {
-	From, To string // PrimaryCopy.Name; From is empty if no copy has run the old primary
+	From, To string // PrimaryAgent.Name; From is empty if no agent has run the old primary
 	BeganUS  int64  // µs since 1970
 	Planned  bool   `json:",omitempty"` // the old primary was shut down
 	Order    string `json:",omitempty"` // the ID of the one that it carries out
@@ -154,7 +154,7 @@ type HoldLock struct {
 // LockStanding is the answer to HoldLock.
 type LockStanding string
 
-// The standings of a copy.
+// The standings of an agent.
 const (
 	LockHeld     LockStanding = "held"
 	LockWithheld LockStanding = "withheld" // its server must not answer, but may be confirmed later
@@ -192,7 +192,7 @@ type SettleQuorum struct {
 // ReleaseDirectories empties Primary.Retained, once the object store can recover the directory that sends the WAL.
 type ReleaseDirectories struct{ Sender string }
 
-// SetHandOver allows the copies to succeed the followed server, or withdraws that.
+// SetHandOver allows the agents to succeed the followed server, or withdraws that.
 type SetHandOver struct {
 	Cancel bool `json:",omitempty"`
 }

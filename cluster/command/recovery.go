@@ -10,14 +10,14 @@ import "everpage/wal/pg"
 type Recovery struct {
 	Cluster    string      // ID of the lost cluster
 	Earlier    []string    `json:",omitempty"` // IDs of those from which that was still recovering, as far as the object store knows
-	Awaited    []string    `json:",omitempty"` // PrimaryCopy.Name of the known machines that have not reported
+	Awaited    []string    `json:",omitempty"` // PrimaryAgent.Name of the known machines that have not reported
 	Successors []Successor `json:",omitempty"` // that are still to be followed, by timeline
 }
 
 // Successor is a directory that the lost cluster has followed, but of which the object store has no record.
 type Successor struct {
 	ID       string
-	Machine  string // PrimaryCopy.Name
+	Machine  string // PrimaryAgent.Name
 	Timeline pg.TimelineID
 	Fork     pg.LSN // where it has left its predecessor's timeline
 }

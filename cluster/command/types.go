@@ -420,7 +420,7 @@ type ReserveTimeline struct {
 	Seconds uint32 `json:",omitempty"` // duration of a lease on Fork, released once the timeline is followed; 0: none
 	Changed bool   `json:",omitempty"` // its pages differ from the lineage's, so following it needs a base backup
 	// Reclaim lets a restore in place take a number that an older release gave to a clone, and keeps its record in
-	// preference to those of other copies. Only nodes of fsm.TimelineFormat know it.
+	// preference to those of other copies.
 	Reclaim bool `json:",omitempty"`
 	// Purpose is the suffix of the reason in its timeline history file. It requires fsm.TakeOverFormat.
 	Purpose string `json:",omitempty"`

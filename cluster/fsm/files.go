@@ -11,9 +11,6 @@ import (
 
 // The configuration files of a server are in its base backup. What they are later no WAL tells: nodes ask the server, and agree on it here.
 
-// FilesFormat is the first cluster format that supports KeepFiles.
-const FilesFormat = 3
-
 // Size limits for stored configuration files, in compressed bytes.
 const (
 	MaxFilesVersion = 256 << 10 // of one version

@@ -11,9 +11,6 @@ import (
 // A history begins with a base backup, and has all branches that forked off there. A cluster may have several: of a server whose WAL was lost or reset, of one that was
 // upgraded to another major, of another one at the same address. One is followed at most; the others stay as they are.
 
-// SeveralFormat is the first cluster format that supports several histories.
-const SeveralFormat = 2
-
 // ReturnFormat is the first cluster format that supports a BeginHistory without an importer.
 const ReturnFormat = 4
 

@@ -50,7 +50,7 @@ func IsUnborn(s *State) bool {
 	return isEmpty || slices.Contains(s.Primary.Seeds, s.Follow.SystemIdentifier)
 }
 
-// IsHandedOver reports whether an administrator has allowed the copies to succeed the followed server.
+// IsHandedOver reports whether an administrator has allowed the agents to succeed the followed server.
 func IsHandedOver(s *State) bool {
 	return s.Follow.Conninfo != "" && s.Primary.HandOver == handOverOf(s)
 }
@@ -104,7 +104,7 @@ func mayAcquire(s *State, c command.Claim) bool {
 }
 
 func (s *State) acquire(c command.Claim, directory string) {
-	s.Primary.Lock = command.Lock{PrimaryCopy: c.PrimaryCopy, Tenure: c.Tenure, Directory: directory, Period: c.Period, Renewed: s.Index}
+	s.Primary.Lock = command.Lock{PrimaryAgent: c.PrimaryAgent, Tenure: c.Tenure, Directory: directory, Period: c.Period, Renewed: s.Index}
 	s.forgetSpares(func(x command.Spare) bool { return x.Name == c.Name })
 	s.Format = max(s.Format, PrimaryFormat)
 }
@@ -260,7 +260,7 @@ func (s *State) beginFailover(c *command.BeginTakeOver) {
 	}
 }
 
-// completeFailover is part of the completion of any take-over. After an attended one, no copy runs the primary.
+// completeFailover is part of the completion of any take-over. After an attended one, no agent runs the primary.
 func (s *State) completeFailover(t command.TakeOver) {
 	before, replaced := s.Primary, s.Follow.Sender
 	s.Primary = command.Primary{Barred: before.Barred, Released: before.Released, Spares: before.Spares, Last: before.Last}

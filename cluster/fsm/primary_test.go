@@ -12,7 +12,7 @@ import (
 var twoNodes = command.Quorum{{ID: "a", Name: "n1"}, {ID: "b", Name: "n2"}}
 
 func claim(tenure string) command.Claim {
-	return command.Claim{PrimaryCopy: command.PrimaryCopy{Name: "copy " + tenure, Address: "h:5432"}, Tenure: tenure, Period: time.Second}
+	return command.Claim{PrimaryAgent: command.PrimaryAgent{Name: "agent " + tenure, Address: "h:5432"}, Tenure: tenure, Period: time.Second}
 }
 
 func (l *line) failover(id string, c command.Claim) *command.BeginTakeOver {

@@ -100,7 +100,7 @@ func withoutSuccessor(r *command.Recovery, id string) *command.Recovery {
 	return &next
 }
 
-// KnownMachines returns the names of the copies that run the primary or could take over, in order.
+// KnownMachines returns the names of the agents that run the primary or could take over, in order.
 func KnownMachines(s *State) []string {
 	p := s.Primary
 	names := []string{p.Server, p.Lock.Name}

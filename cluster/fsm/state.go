@@ -45,17 +45,8 @@ const BackupFormat = 11
 // OperationsFormat is the cluster format of release 0.5.
 const OperationsFormat = 10
 
-// ImagesFormat is the format of clusters whose shards may have several image layers.
-const ImagesFormat = 9
-
-// TimelineFormat is the first cluster format that supports ReserveTimeline.Reclaim.
-const TimelineFormat = 8
-
 // PointsFormat is the format of clusters that can have kept points and keep WAL.
 const PointsFormat = 8
-
-// CompressedFormat is the format of clusters whose page stores compress images.
-const CompressedFormat = 7
 
 // MaxReplicas caps the default number of replicas.
 const MaxReplicas = 3

@@ -57,21 +57,6 @@ func (m *Map) Owners(key pg.PageKey) []Node {
 	return owners
 }
 
-// OwnersNear returns the nodes that keep a page, those of a zone first.
-func (m *Map) OwnersNear(key pg.PageKey, zone string) []Node {
-	owners := m.Owners(key)
-	slices.SortStableFunc(owners, func(a, b Node) int {
-		switch {
-		case a.Zone == zone && b.Zone != zone:
-			return -1
-		case a.Zone != zone && b.Zone == zone:
-			return 1
-		}
-		return 0
-	})
-	return owners
-}
-
 // Valid validates a map received from another process.
 func (m *Map) Valid() error {
 	if m.SegmentBlocks == 0 || len(m.Replicas) == 0 {

@@ -56,7 +56,6 @@ type Raft struct {
 	transport *raft.NetworkTransport
 	store     *reserving
 	rests     *rests
-	fresh     bool
 	stop      context.CancelFunc
 	running   sync.WaitGroup
 	transfers transfers
@@ -132,7 +131,7 @@ func Start(o Options, machine *fsm.FSM) (r *Raft, err error) {
 			return nil, fmt.Errorf("new raft log in %s: %w", o.Dir, err)
 		}
 	}
-	r = &Raft{opt: o, machine: machine, transport: transport, store: store, rests: newRests(store, o.Timeout), fresh: !has}
+	r = &Raft{opt: o, machine: machine, transport: transport, store: store, rests: newRests(store, o.Timeout)}
 	screened := make(chan raft.RPC)
 	checked := checkedTransport{NetworkTransport: transport, addresses: addresses{o}, log: store, rests: r.rests, screened: screened}
 	if r.raft, err = raft.NewRaft(cfg, machine, wakingLog{store, r.rests}, store, snapshots, checked); err != nil {
@@ -164,9 +163,6 @@ func (r *Raft) run(w *witness, screened chan<- raft.RPC, ended <-chan struct{}) 
 		r.succeed(ctx, ended)
 	})
 }
-
-// Fresh reports whether the directory had no log before.
-func (r *Raft) Fresh() bool { return r.fresh }
 
 // Alone reports whether this node is the only voter.
 func (r *Raft) Alone() bool {

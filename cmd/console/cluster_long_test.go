@@ -145,7 +145,7 @@ func TestConsoleOfLocalCluster(t *testing.T) {
 	after("restart node1", `!document.querySelector('.card.bad, .shard-map .unreachable') && document.querySelector('h1').textContent === 'The database is running'`)
 	after("move", `document.querySelector('.card.primary.good')?.textContent.includes('primary2')`)
 	b.shows(".events", "node1 stopped responding", "node1 returned", "a new primary")
-	b.shows(".copies", "holder", "spare", "ready", "ANY 2", "after a shutdown")
+	b.shows(".agents", "holder", "spare", "ready", "ANY 2", "after a shutdown")
 	b.picture("cluster-after-move")
 
 	// Without two nodes, the page promises no restore, and says what hangs.

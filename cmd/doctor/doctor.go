@@ -134,7 +134,7 @@ func checks(r *Report) []check {
 		{"duties", "no other background duty is failing, and no node warns", nodeWarnings, dutiesUnchecked, nil, ofSource},
 		{"leases", "the pages of all leases, and of this account's clones, are retained", leases, historyUnchecked, nil, ofSource},
 		{"mounts", "all mounts report and keep their limits, and no primary is still fetching its pages", mounts, mountsUnchecked, hasMounts, ofSource},
-		{"failover", "a copy runs the primary, and a spare can take over", failover, nil, hasCopies, ofSource},
+		{"failover", "an agent runs the primary, and a spare can take over", failover, nil, hasAgents, ofSource},
 		{"kept files", "a successor would get all files, and no take-over has lost any", keptFiles, nil, sendsWAL, ofSource},
 		{"sort order", sortorder.NoDifference.String(), sortOrder, sortOrderUnchecked, sortsByLibrary, ofSource},
 		{"proof", proofWhat, proof, proofUnchecked, nil, ofSource},

@@ -8,9 +8,9 @@ import (
 	pb "everpage/pageapi/pagepb/everpage/v1"
 )
 
-// This file checks the copies of "everpage primary".
+// This file checks the agents of "everpage primary".
 
-func hasCopies(r *Report) bool { return r.Status.GetPrimary() != nil }
+func hasAgents(r *Report) bool { return r.Status.GetPrimary() != nil }
 
 func isManaged(r *Report) bool {
 	return r.Status.GetPrimary().GetView().GetPhase() == pb.PrimaryView_PHASE_MANAGED
@@ -50,8 +50,8 @@ func failover(r *Report) (list []Fault) {
 	if view.Phase != pb.PrimaryView_PHASE_MANAGED {
 		return list
 	}
-	const startCopy = `start "everpage primary", or read its log if it is running`
-	hasSpare := slices.ContainsFunc(view.Spares, func(spare *pb.PrimaryCopy) bool { return spare.Problem == "" })
+	const startAgent = `start "everpage primary", or read its log if it is running`
+	hasSpare := slices.ContainsFunc(view.Spares, func(spare *pb.PrimaryAgent) bool { return spare.Problem == "" })
 	if r.Status.Primary.Suspended {
 		list = append(list, Fault{
 			Fault: "failover is suspended, so no spare takes over by itself", Cause: "an administrator has suspended it",
@@ -83,7 +83,7 @@ func failover(r *Report) (list []Fault) {
 			Cure: `start "everpage primary" on the primary's machine, or let a spare take over once: everpage history fail-over`,
 		})
 	case view.Holder == nil:
-		return append(list, Fault{Fault: "no primary is running", Cause: "no copy has the primary lock", Cure: startCopy, warning: hasSpare})
+		return append(list, Fault{Fault: "no primary is running", Cause: "no agent has the primary lock", Cure: startAgent, warning: hasSpare})
 	case view.Refusal != "":
 		return append(list, Fault{
 			Fault: "no spare could take over if the primary failed now", Cause: view.Refusal, Cure: "correct that, and keep the primary running until then",

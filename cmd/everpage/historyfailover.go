@@ -193,7 +193,7 @@ func (f *failOver) run(ctx context.Context, w io.Writer, client *pageapi.Client)
 		return errors.New(`the order was canceled or replaced, or another failover has followed it; see "everpage status"`)
 	}
 	holder := done.Holder.GetName()
-	if who := (command.PrimaryCopy{Name: holder, Address: done.Holder.GetAddress()}); f.to != "" && !who.IsKnownAs(f.to) {
+	if who := (command.PrimaryAgent{Name: holder, Address: done.Holder.GetAddress()}); f.to != "" && !who.IsKnownAs(f.to) {
 		return fmt.Errorf("%s has failed to take over, so the primary runs on %s", f.to, holder)
 	}
 	return f.g.printf(w, map[string]string{"holder": holder}, "the primary runs on %s\n", holder)
@@ -222,7 +222,7 @@ func (f *failOver) await(ctx context.Context, client *pageapi.Client, id string)
 			return view, nil
 		}
 		if !slow.IsZero() && time.Now().After(slow) && !f.g.quiet {
-			fmt.Fprintln(os.Stderr, f.g.hint(`still waiting for a copy of "everpage primary"; "everpage doctor" may say why`))
+			fmt.Fprintln(os.Stderr, f.g.hint(`still waiting for an agent of "everpage primary"; "everpage doctor" may say why`))
 			slow = time.Time{}
 		}
 	}

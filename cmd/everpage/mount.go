@@ -66,7 +66,6 @@ files open in it. With --restore the directory stays mounted for as long as it i
 	f.StringVar(&account, "user", "", "`account` that runs the server (default: the owner of the overlay)")
 	f.BoolVar(&o.Restore, "restore", false, "the mount point is a directory of the server's account, from \"everpage restore --mount\"")
 	commandLineOnly(f, "restore")
-	// A supervisor of an earlier release that is still running after an upgrade passes these.
 	values.SpanVar(f, &o.Wait, "wait", pageWaitUsage+"; the overlay can override the default")
 	return c
 }

@@ -102,7 +102,7 @@ type statusView struct {
 	Nodes   []statusNodeView `json:"nodes"`
 	Follow  followView       `json:"follow"`
 	Leases  []leaseView      `json:"leases,omitempty"`
-	Copies  *copiesView      `json:"managed_primary,omitempty"`
+	Agents  *agentsView      `json:"managed_primary,omitempty"`
 
 	Replicas uint32            `json:"replicas"`          // that each shard should have
 	Feeders  map[string]string `json:"feeders,omitempty"` // by the name of the node that they feed
@@ -250,7 +250,7 @@ func statusJSON(st *pb.StatusResponse) statusView {
 		nodes = append(nodes, statusNodeView{n, conditionOf(n)})
 	}
 	return statusView{
-		Cluster: st.Cluster, Nodes: nodes, Follow: v, Leases: leasesJSON(st), Copies: copiesJSON(st.Primary), Replicas: st.Replicas, Feeders: feedersOf(st.Nodes),
+		Cluster: st.Cluster, Nodes: nodes, Follow: v, Leases: leasesJSON(st), Agents: agentsJSON(st.Primary), Replicas: st.Replicas, Feeders: feedersOf(st.Nodes),
 	}
 }
 
@@ -356,7 +356,7 @@ func printStatus(w io.Writer, st *pb.StatusResponse, source string) error {
 	if f.ImportBytesTotal > 0 && f.ConsistentLsn == 0 {
 		add("imported", fmt.Sprintf("%s of %s", values.Size(f.ImportBytesDone), values.Size(f.ImportBytesTotal)))
 	}
-	rows = append(rows, copiesJSON(st.Primary).rows()...)
+	rows = append(rows, agentsJSON(st.Primary).rows()...)
 	rows = append(rows, leaseRows(leasesJSON(st))...)
 	// The warnings of nodes repeat the message on one line, including the advice that follows its first line.
 	_, advice, hasAdvice := strings.Cut(f.Message, "\n")

@@ -10,17 +10,17 @@ import (
 	"everpage/wal/pg"
 )
 
-// copiesView is the part of status that concerns "everpage primary".
-type copiesView struct {
-	Holder       *pb.PrimaryCopy   `json:"holder"` // nil if the lock is free
-	Spares       []*pb.PrimaryCopy `json:"spares"`
-	URL          string            `json:"url,omitempty"`
-	Setting      string            `json:"synchronous_standby_names,omitempty"`
-	Changing     bool              `json:"quorum_changes"`
-	Refusal      string            `json:"refusal,omitempty"` // of a take-over now
-	Ordered      bool              `json:"failover_ordered"`
-	Suspended    bool              `json:"failover_suspended"`
-	LastFailover *failoverView     `json:"last_failover,omitempty"`
+// agentsView is the part of status that concerns "everpage primary".
+type agentsView struct {
+	Holder       *pb.PrimaryAgent   `json:"holder"` // nil if the lock is free
+	Spares       []*pb.PrimaryAgent `json:"spares"`
+	URL          string             `json:"url,omitempty"`
+	Setting      string             `json:"synchronous_standby_names,omitempty"`
+	Changing     bool               `json:"quorum_changes"`
+	Refusal      string             `json:"refusal,omitempty"` // of a take-over now
+	Ordered      bool               `json:"failover_ordered"`
+	Suspended    bool               `json:"failover_suspended"`
+	LastFailover *failoverView      `json:"last_failover,omitempty"`
 }
 
 type failoverView struct {
@@ -30,14 +30,14 @@ type failoverView struct {
 	Planned bool      `json:"planned"`
 }
 
-// copiesJSON accepts and returns nil.
-func copiesJSON(st *pb.PrimaryStatus) *copiesView {
+// agentsJSON accepts and returns nil.
+func agentsJSON(st *pb.PrimaryStatus) *agentsView {
 	if st == nil {
 		return nil
 	}
 	view := st.View
-	v := &copiesView{
-		Holder: view.Holder, Spares: append([]*pb.PrimaryCopy{}, view.Spares...), Setting: st.Setting, Changing: st.QuorumChanges,
+	v := &agentsView{
+		Holder: view.Holder, Spares: append([]*pb.PrimaryAgent{}, view.Spares...), Setting: st.Setting, Changing: st.QuorumChanges,
 		Refusal: view.Refusal, Ordered: view.Order != nil, Suspended: st.Suspended,
 	}
 	if view.Holder != nil {
@@ -49,7 +49,7 @@ func copiesJSON(st *pb.PrimaryStatus) *copiesView {
 	return v
 }
 
-func (v *copiesView) rows() (rows [][]string) {
+func (v *agentsView) rows() (rows [][]string) {
 	if v == nil {
 		return nil
 	}

@@ -56,8 +56,8 @@ type demo struct {
 	dir     string
 	pgBin   string
 	cluster *nodetest.Cluster
-	copies  []*primarytest.Copy // the holder and its spare
-	url     string              // of the database
+	agents  []*primarytest.Agent // the holder and its spare
+	url     string               // of the database
 	load    *load
 
 	pageLSN pg.LSN // at which a page was read

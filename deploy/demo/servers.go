@@ -61,15 +61,15 @@ func (d *demo) startNodes() (err error) {
 	return errors.Join(os.Setenv("EVERPAGE_SERVER", d.cluster.Addresses()), os.Setenv("EVERPAGE_CLONES", clones.Dir))
 }
 
-// startCopies runs "everpage primary" twice. The first creates the database, and the second is its spare.
-func (d *demo) startCopies() error {
+// startAgents runs "everpage primary" twice. The first creates the database, and the second is its spare.
+func (d *demo) startAgents() error {
 	for _, name := range []string{"db1", "db2"} {
-		if err := d.addCopy(name); err != nil {
+		if err := d.addAgent(name); err != nil {
 			return err
 		}
 	}
-	d.url = strings.ReplaceAll(primarytest.URL(d.copies...), "+", "%20") // libpq takes a plus sign literally
-	holder, spare := d.copies[0], d.copies[1]
+	d.url = strings.ReplaceAll(primarytest.URL(d.agents...), "+", "%20") // libpq takes a plus sign literally
+	holder, spare := d.agents[0], d.agents[1]
 	d.printCommand("primary", "db1", "--disk", fmt.Sprint(diskMB, "MB"), "--advertise", holder.Address, "--create", "&")
 	if err := holder.Start(holder.CreateArgs()...); err != nil {
 		return err
@@ -85,7 +85,7 @@ func (d *demo) startCopies() error {
 	return spare.Start()
 }
 
-func (d *demo) addCopy(name string) error {
+func (d *demo) addAgent(name string) error {
 	port, err := pgtest.HoldPort("127.0.0.1")
 	if err != nil {
 		return err
@@ -98,12 +98,12 @@ func (d *demo) addCopy(name string) error {
 	if err != nil {
 		return err
 	}
-	d.copies = append(d.copies, c)
+	d.agents = append(d.agents, c)
 	d.cleanup = append(d.cleanup, c.KillMachine)
 	return nil
 }
 
-// attachPlainServer stands in for startCopies.
+// attachPlainServer stands in for startAgents.
 func (d *demo) attachPlainServer() error {
 	fmt.Println("  The nodes follow a server on an ordinary disk instead.")
 	server, err := pgtest.Start(d.ctx, pgtest.Config{Major: major})

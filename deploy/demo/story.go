@@ -18,7 +18,7 @@ var story = []struct {
 	withoutMount func(*demo) error // is set if run needs FUSE
 }{
 	{"Three nodes", (*demo).startNodes, nil},
-	{"A stock PostgreSQL 15 whose pages are on the nodes, and a spare", (*demo).startCopies, (*demo).attachPlainServer},
+	{"A stock PostgreSQL 15 whose pages are on the nodes, and a spare", (*demo).startAgents, (*demo).attachPlainServer},
 	{"The database outgrows its disk", (*demo).outgrow, leaveOut},
 	{"A shop opens, and a client commits payments", (*demo).openShop, nil},
 	{"GetPage@LSN: one page at two moments, from a node that has it", (*demo).readPage, nil},
@@ -53,7 +53,7 @@ func (d *demo) outgrow() error {
 		return err
 	}
 	var used int64
-	for _, dir := range d.copies[0].Directories() {
+	for _, dir := range d.agents[0].Directories() {
 		used += disk.Used(clone.OverlayOf(dir))
 	}
 	fmt.Printf("  The database has %s. Its files, with the WAL, take %d MB of the %d MB that they may.\n", size, used>>20, diskMB)
@@ -149,7 +149,7 @@ func (d *demo) killNode() error {
 }
 
 func (d *demo) killPrimary() error {
-	holder, spare := d.copies[0], d.copies[1]
+	holder, spare := d.agents[0], d.agents[1]
 	fmt.Println("  All processes of db1 get SIGKILL. Its lock expires after 10 s.")
 	began := time.Now()
 	if err := holder.KillMachine(); err != nil {

@@ -232,7 +232,7 @@ groups:
         for: 1m
         labels: {severity: page}
         annotations:
-          summary: 'Source {{ or $labels.source "default" }}: no copy of everpage primary runs the database'
+          summary: 'Source {{ or $labels.source "default" }}: no agent of everpage primary runs the database'
           description: '`everpage doctor` says why no spare has taken over.'
       - alert: EverpageUnplannedFailover
         # A later move ends the series, so its past is read.
@@ -269,7 +269,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: 'Source {{ or $labels.source "default" }}: the primary has no spare any more'
-          description: The database stops if its machine fails. `everpage status` lists the copies.
+          description: The database stops if its machine fails. `everpage status` lists the agents.
       - alert: EverpageMountAtRisk
         expr: max by (job, source, holder) (everpage_mount_failed) == 1 or max by (job, source, holder) (everpage_mount_unstored_seconds{role="primary"}) > 60
         for: 2m

@@ -345,8 +345,3 @@ func (d *Dir) SyncDir(p string) error {
 	}
 	return d.disk.syncDir(p)
 }
-
-// Statfs returns statistics of the underlying file system.
-func (d *Dir) Statfs() (st syscall.Statfs_t, err error) {
-	return st, syscall.Fstatfs(int(d.lock.Fd()), &st)
-}

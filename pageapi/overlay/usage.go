@@ -96,7 +96,7 @@ func (d *Dir) Free(tablespace pg.Oid) (free int64, device uint64, err error) {
 	return int64(available), uint64(st.Dev), err
 }
 
-// StatfsOf is Statfs for the file system that stores a tablespace.
+// StatfsOf returns statistics of the file system that stores a tablespace.
 func (d *Dir) StatfsOf(tablespace pg.Oid) (st syscall.Statfs_t, err error) {
 	f, err := d.diskOf(tablespace).open(".", os.O_RDONLY, 0)
 	if err != nil {

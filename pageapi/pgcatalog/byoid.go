@@ -2,8 +2,6 @@ package pgcatalog
 
 import (
 	"context"
-	"maps"
-	"slices"
 
 	"everpage/wal/pg"
 )
@@ -35,12 +33,6 @@ func (n *Names) After(src Source, at pg.LSN, xid pg.TransactionID) *Names {
 		later.open[db] = &namesOf{d.as(src, at), d.database, d.schemas}
 	}
 	return later
-}
-
-// HasSchema reports whether a database has a schema of that name.
-func (n *Names) HasSchema(ctx context.Context, db pg.Oid, schema string) (bool, error) {
-	d, err := n.database(ctx, db)
-	return err == nil && slices.Contains(slices.Collect(maps.Values(d.schemas)), schema), err
 }
 
 // DatabaseNames returns every visible row of pg_database, including that of a database that is being dropped.

@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 )
 
@@ -244,7 +245,7 @@ func certificateRefusal(err error) error {
 }
 
 // quoteIdent quotes an SQL identifier.
-func quoteIdent(s string) string { return `"` + strings.ReplaceAll(s, `"`, `""`) + `"` }
+func quoteIdent(s string) string { return pgx.Identifier{s}.Sanitize() }
 
 // quoteLiteral quotes an SQL or replication command string. Backslashes are plain, as standard_conforming_strings and the replication grammar have it.
 func quoteLiteral(s string) string { return "'" + strings.ReplaceAll(s, "'", "''") + "'" }

@@ -6,7 +6,7 @@ import (
 	pb "everpage/pageapi/pagepb/everpage/v1"
 )
 
-// Action is what a copy does next.
+// Action is what an agent does next.
 type Action int
 
 // The actions.
@@ -24,14 +24,14 @@ type Step struct {
 	Reason string
 }
 
-// Own is what a copy knows of itself.
+// Own is what an agent knows of itself.
 type Own struct {
 	MayCreate       bool
 	HasHeldDatabase bool
 	Problem         error // why its machine could not take over
 }
 
-// Decide chooses a copy's next step. The first case that fits decides.
+// Decide chooses an agent's next step. The first case that fits decides.
 func Decide(nodes *pb.PrimaryView, own Own) Step {
 	isEmpty := nodes.Phase == pb.PrimaryView_PHASE_EMPTY
 	switch {
@@ -40,14 +40,14 @@ func Decide(nodes *pb.PrimaryView, own Own) Step {
 	case nodes.Holder != nil:
 		return Step{Wait, nodes.Holder.Name + " has the primary lock"}
 
-	// Nobody has decided that the copies may replace this server.
+	// Nobody has decided that the agents may replace this server.
 	case nodes.Phase == pb.PrimaryView_PHASE_FOREIGN:
 		return Step{Wait, `the primary is a server that this command did not start; to let it take over at that server's next clean shutdown, ` +
 			`run as an administrator: everpage history hand-over`}
 
 	// An empty database would hide a wrong --source or --server, or nodes that have lost their disks.
 	case isEmpty && !own.MayCreate:
-		return Step{Wait, "the source has no database; a copy with --create makes one"}
+		return Step{Wait, "the source has no database; an agent with --create makes one"}
 	case isEmpty && own.HasHeldDatabase:
 		return Step{Refuse, "the source has no database, but this directory has held one: check --server and --source, " +
 			"or recover the nodes; for a new database, use a new directory"}

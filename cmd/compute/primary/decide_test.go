@@ -10,7 +10,7 @@ import (
 
 func TestDecide(t *testing.T) {
 	const empty, managed = pb.PrimaryView_PHASE_EMPTY, pb.PrimaryView_PHASE_MANAGED
-	other := &pb.PrimaryCopy{Name: "db1"}
+	other := &pb.PrimaryAgent{Name: "db1"}
 	unfit := Own{Problem: errors.New("no FUSE")}
 	for _, c := range []struct {
 		name   string
@@ -23,7 +23,7 @@ func TestDecide(t *testing.T) {
 		{"no --create", &pb.PrimaryView{Phase: empty}, Own{}, Wait, "--create"},
 		{"a wrong source", &pb.PrimaryView{Phase: empty}, Own{MayCreate: true, HasHeldDatabase: true}, Refuse, "has held one"},
 		{"no object store", &pb.PrimaryView{Phase: empty, Refusal: "no store"}, Own{MayCreate: true}, Wait, "no store"},
-		{"another copy creates it", &pb.PrimaryView{Phase: empty, Holder: other}, Own{MayCreate: true}, Wait, "db1"},
+		{"another agent creates it", &pb.PrimaryView{Phase: empty, Holder: other}, Own{MayCreate: true}, Wait, "db1"},
 		{"a holder", &pb.PrimaryView{Phase: managed, Holder: other, Resumable: "d"}, Own{}, Wait, "db1"},
 		{"a clean shutdown", &pb.PrimaryView{Phase: managed, Resumable: "d", Refusal: "risk"}, unfit, Resume, ""},
 		{"a free lock", &pb.PrimaryView{Phase: managed}, Own{MayCreate: true, HasHeldDatabase: true}, TakeOver, ""},
@@ -39,7 +39,7 @@ func TestDecide(t *testing.T) {
 	}
 }
 
-func TestCopyWaitsForNodesThatTakeNoWAL(t *testing.T) {
+func TestAgentWaitsForNodesThatTakeNoWAL(t *testing.T) {
 	if got := Decide(&pb.PrimaryView{Phase: pb.PrimaryView_PHASE_MANAGED}, Own{}); got.Action != Wait || !strings.Contains(got.Reason, "upgrade") {
 		t.Errorf("got %+v", got)
 	}

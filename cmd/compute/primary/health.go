@@ -99,10 +99,10 @@ func (h *health) silenceOf(part Part) time.Duration {
 	return h.silence[part]
 }
 
-// progress is the deadline of what a copy's own loop is doing. The zero value has none.
+// progress is the deadline of what an agent's own loop is doing. The zero value has none.
 type progress struct {
 	deadline atomic.Pointer[time.Time]
-	overruns int // steps that have ended late, since another copy last ran the primary
+	overruns int // steps that have ended late, since another agent last ran the primary
 }
 
 // expect says that the loop will report again within some time.
@@ -122,7 +122,7 @@ func (p *progress) beginStep() (end func()) {
 // forgetOverruns keeps a hang that is over from delaying the detection of the next one.
 func (p *progress) forgetOverruns() { p.overruns = 0 }
 
-// awaitNodes says that it waits for the nodes, for which any other copy would wait as long.
+// awaitNodes says that it waits for the nodes, for which any other agent would wait as long.
 func (p *progress) awaitNodes() { p.deadline.Store(nil) }
 
 func (p *progress) isOverdue() bool {

@@ -23,7 +23,7 @@ const (
 // that run at different rates, and the time that pausing takes.
 func validity(period time.Duration) time.Duration { return period * 85 / 100 }
 
-// lock is one tenure of the primary lock. It renews itself until it is released, but not while the copy's own loop is overdue and a
+// lock is one tenure of the primary lock. It renews itself until it is released, but not while the agent's own loop is overdue and a
 // spare could do better.
 type lock struct {
 	nodes      *nodes
@@ -52,7 +52,7 @@ func (s lockState) isValid() bool { return time.Now().Before(s.validUntil) }
 
 // newClaim begins a tenure.
 func (r *runner) newClaim() *pb.LockClaim {
-	return &pb.LockClaim{Copy: r.describe(), Tenure: rand.Text(), PeriodMs: r.Period.Milliseconds()}
+	return &pb.LockClaim{Agent: r.describe(), Tenure: rand.Text(), PeriodMs: r.Period.Milliseconds()}
 }
 
 // newLock starts asking for the lock.

@@ -9,12 +9,12 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 )
 
-// This file answers load balancers and monitors. They need no login, so it tells them nothing but the copy's state.
+// This file answers load balancers and monitors. They need no login, so it tells them nothing but the agent's state.
 
 // spareFor is how long a spare counts as ready after the nodes have last answered it.
 const spareFor = 30 * time.Second
 
-// Monitor has the state of a copy. The zero value is that of one which has not begun.
+// Monitor has the state of an agent. The zero value is that of one which has not begun.
 type Monitor struct {
 	progress   progress
 	holding    atomic.Pointer[holding]   // nil unless its server runs

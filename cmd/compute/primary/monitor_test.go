@@ -15,7 +15,7 @@ func ask(m *Monitor, method, path string) *httptest.ResponseRecorder {
 	return response
 }
 
-func TestChecksFollowTheStateOfTheCopy(t *testing.T) {
+func TestChecksFollowTheStateOfTheAgent(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const yes, no = http.StatusOK, http.StatusServiceUnavailable
 		var m Monitor

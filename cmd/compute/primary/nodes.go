@@ -10,7 +10,7 @@ import (
 // reconnectAfter is how long calls must fail before the client is replaced.
 const reconnectAfter = 5 * time.Second
 
-// nodes has a copy's client. A client stays with the cluster that it has met first, but a recovered one has a new identity.
+// nodes has an agent's client. A client stays with the cluster that it has met first, but a recovered one has a new identity.
 type nodes struct {
 	connect func() (*pageapi.Client, error)
 

@@ -1,7 +1,7 @@
-// Package primary is "everpage primary". Each process of that command is a copy. The copy that has the primary lock is the
+// Package primary is "everpage primary". Each process of that command is an agent. The agent that has the primary lock is the
 // holder, and runs the source's primary on a mount. The others are spares.
 //
-// A copy repeats one cycle. It asks the nodes how the source stands, and Decide chooses a step. A step that acquires the lock
+// An agent repeats one cycle. It asks the nodes how the source stands, and Decide chooses a step. A step that acquires the lock
 // lasts until its server has exited, and then releases the lock. A directory is never recovered after a crash: a take-over
 // replaces it.
 //
@@ -25,21 +25,21 @@ const DefaultPeriod = 10 * time.Second
 
 // Options configures Run.
 type Options struct {
-	Name    string        // of this copy: its machine and directory
+	Name    string        // of this agent: its machine and directory
 	Address string        // of its server, as from stream.ParseAddress
 	Period  time.Duration // of silence after which a spare takes over
 	Create  bool          // it may create the database
 
-	// Connect returns a new client of the source. A copy makes another once the nodes have been silent for long, since
+	// Connect returns a new client of the source. An agent makes another once the nodes have been silent for long, since
 	// they may have been recovered as another cluster.
 	Connect func() (*pageapi.Client, error)
 	Machine Machine
 	Log     *slog.Logger
-	// Announce is called whenever the copy's role or the URL of the database has changed.
+	// Announce is called whenever the agent's role or the URL of the database has changed.
 	Announce func(Announcement)
 	// Reload receives when the server is to read its configuration again. It may be nil.
 	Reload <-chan os.Signal
-	// Monitor gets the copy's state.
+	// Monitor gets the agent's state.
 	Monitor *Monitor
 }
 
@@ -49,22 +49,22 @@ var ErrOptions = errors.New("invalid options")
 // ErrCreation marks an error of a Machine that every creation of the database would meet.
 var ErrCreation = errors.New("could not create the database")
 
-// Announcement is what a copy tells its user.
+// Announcement is what an agent tells its user.
 type Announcement struct {
 	Role string `json:"role"` // RoleHolder or RoleSpare
-	URL  string `json:"url"`  // lists the servers of all copies
+	URL  string `json:"url"`  // lists the servers of all agents
 }
 
-// The roles of a copy.
+// The roles of an agent.
 const (
 	RoleHolder = "holder"
 	RoleSpare  = "spare"
 )
 
-// Machine has the directories and the servers of a copy. Its methods other than Directories, DeliverWAL and Remove are called by one
+// Machine has the directories and the servers of an agent. Its methods other than Directories, DeliverWAL and Remove are called by one
 // goroutine.
 type Machine interface {
-	// Directories lists what the copy has made, and not removed.
+	// Directories lists what the agent has made, and not removed.
 	Directories() ([]Directory, error)
 	// HasHeldDatabase reports whether the nodes have ever followed one of its directories.
 	HasHeldDatabase() bool

@@ -29,11 +29,11 @@ const (
 	stableAfter = 2 * time.Minute
 	maxBackoff  = 30 * time.Second
 
-	// suspectFor is how long no holder gives way to a copy that was unreachable itself. The nodes may be at fault.
+	// suspectFor is how long no holder gives way to an agent that was unreachable itself. The nodes may be at fault.
 	suspectFor = 2 * time.Minute
 )
 
-// runner is a copy.
+// runner is an agent.
 type runner struct {
 	Options
 	nodes *nodes
@@ -54,7 +54,7 @@ type runner struct {
 	announced Announcement
 }
 
-// Run runs a copy until ctx ends. It then shuts its server down, and gives up the lock. It fails only if waiting cannot help.
+// Run runs an agent until ctx ends. It then shuts its server down, and gives up the lock. It fails only if waiting cannot help.
 func Run(ctx context.Context, o Options) error {
 	nodes, err := connect(o.Connect)
 	if err != nil {
@@ -177,7 +177,7 @@ func (r *runner) backOff(ctx context.Context, err error) {
 	r.failures++
 	r.failedAt = time.Now()
 	r.notBefore = time.Now().Add(pause)
-	r.Log.Warn("this copy does not run the primary", "reason", err, "pause", pause)
+	r.Log.Warn("this agent does not run the primary", "reason", err, "pause", pause)
 }
 
 func (r *runner) hasOtherHolder(ctx context.Context) bool {
@@ -191,19 +191,19 @@ func (r *runner) watch(ctx context.Context, purpose pb.WatchPrimaryRequest_Purpo
 	if err != nil {
 		return nil, err
 	}
-	req := &pb.WatchPrimaryRequest{Copy: r.describe(), Purpose: purpose, Known: known}
+	req := &pb.WatchPrimaryRequest{Agent: r.describe(), Purpose: purpose, Known: known}
 	if purpose == pb.WatchPrimaryRequest_PURPOSE_WAIT {
 		switch {
 		case r.checkAt.IsZero() && known == nil: // it does not know yet whether it is of any use
 			req.Purpose = pb.WatchPrimaryRequest_PURPOSE_LOOK
 		case r.problem != nil:
-			req.Copy.Problem = r.problem.Error()
+			req.Agent.Problem = r.problem.Error()
 		case r.failedStarts > 1 && time.Since(r.failedAt) < suspectFor:
-			req.Copy.Problem = errNoStart.Error()
+			req.Agent.Problem = errNoStart.Error()
 		case time.Since(r.gaveWayAt) < suspectFor:
-			req.Copy.Problem = errUnreachable.Error()
+			req.Agent.Problem = errUnreachable.Error()
 		case time.Now().Before(r.notBefore): // no order may wait for it
-			req.Copy.Problem = "its last attempts to run the primary have failed; see its log"
+			req.Agent.Problem = "its last attempts to run the primary have failed; see its log"
 		}
 	}
 	for _, d := range directories {
@@ -221,15 +221,15 @@ func (r *runner) watch(ctx context.Context, purpose pb.WatchPrimaryRequest_Purpo
 	return view, err
 }
 
-func (r *runner) describe() *pb.PrimaryCopy {
-	return &pb.PrimaryCopy{Name: r.Name, Address: r.Address, SendsWal: true}
+func (r *runner) describe() *pb.PrimaryAgent {
+	return &pb.PrimaryAgent{Name: r.Name, Address: r.Address, SendsWal: true}
 }
 
-// leave takes the copy off the list of spares. Otherwise it drops out a little later.
+// leave takes the agent off the list of spares. Otherwise it drops out a little later.
 func (r *runner) leave(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), leaveTimeout)
 	defer cancel()
-	_, _ = r.nodes.client().WatchPrimary(ctx, &pb.WatchPrimaryRequest{Copy: r.describe(), Purpose: pb.WatchPrimaryRequest_PURPOSE_LEAVE})
+	_, _ = r.nodes.client().WatchPrimary(ctx, &pb.WatchPrimaryRequest{Agent: r.describe(), Purpose: pb.WatchPrimaryRequest_PURPOSE_LEAVE})
 }
 
 func (r *runner) removeReplaced(ctx context.Context, view *pb.PrimaryView) {
@@ -285,9 +285,9 @@ func (r *runner) announce(role string, view *pb.PrimaryView) {
 // session with a silent machine ends after about ten, whether it is sending or waiting. A paused server's kernel still answers.
 const urlOptions = "target_session_attrs=read-write&connect_timeout=2&keepalives_idle=4&keepalives_interval=2&tcp_user_timeout=10000"
 
-// URL returns the connection string that finds the primary among the copies of a view, and those at other addresses.
+// URL returns the connection string that finds the primary among the agents of a view, and those at other addresses.
 func URL(view *pb.PrimaryView, addresses ...string) string {
-	for _, c := range append([]*pb.PrimaryCopy{view.Holder}, view.Spares...) {
+	for _, c := range append([]*pb.PrimaryAgent{view.Holder}, view.Spares...) {
 		if c != nil {
 			addresses = append(addresses, c.Address)
 		}

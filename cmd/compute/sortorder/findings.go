@@ -5,6 +5,8 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/jackc/pgx/v5"
+
 	"everpage/wal/pg"
 )
 
@@ -92,4 +94,4 @@ func (f Finding) refresh() string {
 	return "ALTER COLLATION " + f.Name + " REFRESH VERSION"
 }
 
-func identifier(name string) string { return `"` + strings.ReplaceAll(name, `"`, `""`) + `"` }
+func identifier(name string) string { return pgx.Identifier{name}.Sanitize() }

@@ -2,7 +2,7 @@
 import { ask, clock, count, h, put, size, table } from './dom.js';
 import { recentAccidents } from './accidents.js';
 import { checks } from './checks.js';
-import { copies } from './copies.js';
+import { agents } from './agents.js';
 import { headline } from './headline.js';
 import { behind, failingDuties, healthOf, isUp, roleOf, stateOf } from './nodes.js';
 import { shardMap } from './shards.js';
@@ -45,7 +45,7 @@ export default function overview(root, { every, onNews, signal }) {
   const picture = topology(signal);
   const shards = shardMap(signal);
   const charts = trends();
-  const failover = copies();
+  const failover = agents();
   const nodes = table('Nodes', ['Node', 'Role', 'State', 'Reads', 'Shards', 'Disk free', 'Page store', 'Release'], []);
   const showFindings = () => {
     if (!status) return;

@@ -139,7 +139,7 @@ func (b *bench) workDay(ctx context.Context, dir string, side daySide, data dayD
 	if err := w.prepare(ctx); err != nil {
 		return result, err
 	}
-	stopSampling := repeat(func() { result.peak.sample(server.copy()) })
+	stopSampling := repeat(func() { result.peak.sample(server.agent()) })
 	result.steps, err = w.runSteps(ctx, side.name)
 	stopSampling()
 	result.longestRead = w.longestRead.Seconds() * 1000

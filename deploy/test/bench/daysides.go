@@ -21,8 +21,8 @@ type dayServer interface {
 	cpu() cpuUse
 	// failOver moves the primary, and returns once that commits.
 	failOver(ctx context.Context) error
-	// copy returns nil for a plain directory.
-	copy() *primarytest.Copy
+	// agent returns nil for a plain directory.
+	agent() *primarytest.Agent
 	close() error
 }
 
@@ -95,8 +95,8 @@ func (p *plainDay) start(ctx context.Context, dir string, settings map[string]st
 	return p.memory.add(p.primary.Pid())
 }
 
-func (p *plainDay) url() string             { return p.current.URI("postgres") }
-func (p *plainDay) copy() *primarytest.Copy { return nil }
+func (p *plainDay) url() string               { return p.current.URI("postgres") }
+func (p *plainDay) agent() *primarytest.Agent { return nil }
 
 func (p *plainDay) cpu() cpuUse {
 	if p.current == p.standby {
@@ -133,7 +133,7 @@ func (b *bench) managedSide(name string, nodes int, disk int64) daySide {
 		m := &managedDay{}
 		err := m.prepare(ctx, b, dir, nodes, "--disk", fmt.Sprint(disk>>20, "MB"))
 		if err == nil {
-			c := m.copy()
+			c := m.agent()
 			c.Wrapper = memory.enter()
 			c.Options = []string{"-c", "autovacuum=off"}
 			_, err = m.create(ctx)
@@ -146,14 +146,14 @@ func (b *bench) managedSide(name string, nodes int, disk int64) daySide {
 	return daySide{name, start}
 }
 
-func (m *managedDay) url() string             { return plainURL(m.copy()) }
-func (m *managedDay) copy() *primarytest.Copy { return m.copies[0] }
+func (m *managedDay) url() string               { return plainURL(m.agent()) }
+func (m *managedDay) agent() *primarytest.Agent { return m.agents[0] }
 
 func (m *managedDay) cpu() (use cpuUse) {
-	for _, pid := range m.copy().Processes("mount --overlay") {
+	for _, pid := range m.agent().Processes("mount --overlay") {
 		use.mount += cpuOf(pid)
 	}
-	use.server = cpuOf(m.copy().Pid()) - use.mount
+	use.server = cpuOf(m.agent().Pid()) - use.mount
 	for _, n := range m.cluster.nodes {
 		use.others += cpuOf(n.Pid())
 	}

@@ -114,7 +114,7 @@ type flushSide struct {
 	network network
 	options []string // of postgres
 	cluster *servedCluster
-	primary *primarytest.Copy
+	primary *primarytest.Agent
 }
 
 // inserter runs the clients of one server.

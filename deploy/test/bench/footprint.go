@@ -11,7 +11,7 @@ import (
 	"everpage/wal/disk"
 )
 
-// footprint has the peaks of what a copy of "everpage primary" uses, in MiB.
+// footprint has the peaks of what an agent of "everpage primary" uses, in MiB.
 type footprint struct {
 	disk   float64 // all files, and the cache
 	wal    float64
@@ -23,8 +23,8 @@ func (f footprint) max(g footprint) footprint {
 	return footprint{max(f.disk, g.disk), max(f.wal, g.wal), max(f.maps, g.maps), max(f.memory, g.memory)}
 }
 
-// sample measures a copy, unless that is nil, and pauses.
-func (f *footprint) sample(c *primarytest.Copy) {
+// sample measures an agent, unless that is nil, and pauses.
+func (f *footprint) sample(c *primarytest.Agent) {
 	defer time.Sleep(500 * time.Millisecond)
 	if c == nil {
 		return

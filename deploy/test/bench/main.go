@@ -160,7 +160,7 @@ func run(ctx context.Context) (err error) {
 	seed := flag.Int64("seed", time.Now().UnixNano()%1_000_000, "seed for pgbench and for the choice of pages")
 	against := flag.String("against", "", "directory with the results.json of an earlier run to compare with")
 	out := flag.String("out", "", "directory whose results.json receives the measured parts; its other parts are kept")
-	page := flag.String("page", "", "Markdown file to generate from the results in -out; a scaling.md beside it gets its tables, too")
+	page := flag.String("page", "", "Markdown file to generate from the results in -out")
 	pageOnly := flag.Bool("page-only", false, "generate -page without measuring")
 	onlyStep := flag.String("step", "", "`name` of the only step to measure: asynchronous, synchronous, reload or readable in the part latency; "+
 		"rest, ingest, latest, kill, cold, echo or heavy in the part pages; "+

@@ -15,14 +15,14 @@ import (
 	"everpage/wal/retry"
 )
 
-// managedPair is two copies of "everpage primary", and their nodes.
+// managedPair is two agents of "everpage primary", and their nodes.
 type managedPair struct {
 	cluster *servedCluster
-	copies  []*primarytest.Copy
+	agents  []*primarytest.Agent
 	checks  []string // the addresses of their --http
 }
 
-// withManaged starts the nodes, and no copy.
+// withManaged starts the nodes, and no agent.
 func (b *bench) withManaged(ctx context.Context, nodes int, disk string, run func(*managedPair) error) (err error) {
 	dir := filepath.Join(b.work, "managed")
 	m := &managedPair{}
@@ -33,7 +33,7 @@ func (b *bench) withManaged(ctx context.Context, nodes int, disk string, run fun
 	return run(m)
 }
 
-// prepare starts the nodes, and defines two copies with some more arguments.
+// prepare starts the nodes, and defines two agents with some more arguments.
 func (m *managedPair) prepare(ctx context.Context, b *bench, dir string, nodes int, args ...string) error {
 	bin, err := pgtest.Fetch(ctx, int(pgtest.DefaultMajor))
 	if err != nil {
@@ -50,13 +50,13 @@ func (m *managedPair) prepare(ctx context.Context, b *bench, dir string, nodes i
 	m.checks = addresses[2:]
 	for i, check := range m.checks {
 		c, err := primarytest.New(primarytest.Config{
-			Binary: b.everpage, Dir: filepath.Join(dir, fmt.Sprint("copy", i)), Address: addresses[i],
+			Binary: b.everpage, Dir: filepath.Join(dir, fmt.Sprint("agent", i)), Address: addresses[i],
 			Args: append([]string{"--server", m.cluster.addresses(), "--http", check, "--pg-bin", bin}, args...),
 		})
 		if err != nil {
 			return err
 		}
-		m.copies = append(m.copies, c)
+		m.agents = append(m.agents, c)
 	}
 	return nil
 }
@@ -87,7 +87,7 @@ func freeAddress(host string) (string, error) {
 }
 
 func (m *managedPair) close() (err error) {
-	for _, c := range m.copies {
+	for _, c := range m.agents {
 		err = errors.Join(err, c.KillMachine())
 	}
 	if m.cluster != nil {
@@ -96,21 +96,21 @@ func (m *managedPair) close() (err error) {
 	return err
 }
 
-func (m *managedPair) url() string { return plainURL(m.copies...) }
+func (m *managedPair) url() string { return plainURL(m.agents...) }
 
 // plainURL returns a URL without TLS, which the baselines do not have. Only the server's own machine is admitted so.
-func plainURL(copies ...*primarytest.Copy) string {
-	return primarytest.URL(copies...) + "&sslmode=disable"
+func plainURL(agents ...*primarytest.Agent) string {
+	return primarytest.URL(agents...) + "&sslmode=disable"
 }
 
 func (m *managedPair) machines() []haproxytest.Machine {
-	return []haproxytest.Machine{{SQL: m.copies[0].Address, HTTP: m.checks[0]}, {SQL: m.copies[1].Address, HTTP: m.checks[1]}}
+	return []haproxytest.Machine{{SQL: m.agents[0].Address, HTTP: m.checks[0]}, {SQL: m.agents[1].Address, HTTP: m.checks[1]}}
 }
 
 // create returns the seconds until the first commit.
 func (m *managedPair) create(ctx context.Context) (float64, error) {
 	began := time.Now()
-	if err := m.copies[0].Start(m.copies[0].CreateArgs()...); err != nil {
+	if err := m.agents[0].Start(m.agents[0].CreateArgs()...); err != nil {
 		return 0, err
 	}
 	err := commitSoon(ctx, m.url(), "create table first ()")
@@ -118,7 +118,7 @@ func (m *managedPair) create(ctx context.Context) (float64, error) {
 }
 
 func (m *managedPair) awaitReady(ctx context.Context) (holder *primarytest.Process, _ error) {
-	for _, c := range m.copies {
+	for _, c := range m.agents {
 		if !c.Running() {
 			if err := errors.Join(c.KillMachine(), c.Start()); err != nil {
 				return nil, err
@@ -130,7 +130,7 @@ func (m *managedPair) awaitReady(ctx context.Context) (holder *primarytest.Proce
 			return err
 		}
 		var status struct {
-			Copies struct {
+			Agents struct {
 				Holder  struct{ Address string }
 				Spares  []struct{ Problem string }
 				Refusal string
@@ -139,11 +139,11 @@ func (m *managedPair) awaitReady(ctx context.Context) (holder *primarytest.Proce
 		if err := m.cluster.nodes[0].call(ctx, &status, "status"); err != nil {
 			return err
 		}
-		i := slices.IndexFunc(m.copies, func(c *primarytest.Copy) bool { return c.Address == status.Copies.Holder.Address })
-		if spares := status.Copies.Spares; i < 0 || len(spares) != 1 || spares[0].Problem != "" || status.Copies.Refusal != "" {
-			return fmt.Errorf("no spare is ready: %+v", status.Copies)
+		i := slices.IndexFunc(m.agents, func(c *primarytest.Agent) bool { return c.Address == status.Agents.Holder.Address })
+		if spares := status.Agents.Spares; i < 0 || len(spares) != 1 || spares[0].Problem != "" || status.Agents.Refusal != "" {
+			return fmt.Errorf("no spare is ready: %+v", status.Agents)
 		}
-		holder = &m.copies[i].Process
+		holder = &m.agents[i].Process
 		return nil
 	})
 	return holder, err

@@ -46,7 +46,7 @@ func (b *bench) growAndFailOver(ctx context.Context, m *managedPair, d sparseDat
 	var peak footprint
 	began := time.Now()
 	stopSampling := repeat(func() {
-		peak.sample(m.copies[0])
+		peak.sample(m.agents[0])
 		time.Sleep(2 * time.Second) // a sample visits all files
 	})
 	bytes, err := d.fill(ctx, m.url())
@@ -57,7 +57,7 @@ func (b *bench) growAndFailOver(ctx context.Context, m *managedPair, d sparseDat
 	rate := bytes / 1e6 / time.Since(began).Seconds()
 
 	began = time.Now()
-	if err := m.copies[0].KillMachine(); err != nil {
+	if err := m.agents[0].KillMachine(); err != nil {
 		return err
 	}
 	if err := commitSoon(ctx, m.url(), "create table second ()"); err != nil {

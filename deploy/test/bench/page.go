@@ -2,11 +2,9 @@ package main
 
 import (
 	"cmp"
-	"errors"
 	"fmt"
-	"io/fs"
 	"os"
-	"path/filepath"
+	"slices"
 	"strings"
 )
 
@@ -23,20 +21,13 @@ ratio above 1 is better for a rate.
 [Bottlenecks](../internals/bottlenecks.md) what limits each of them.
 `
 
-// writePage generates the performance page from the results stored in dir, and the tables of a scaling page beside it.
+// writePage generates the performance page from the results stored in dir.
 func writePage(path, dir string) error {
 	r, err := readReport(dir)
 	if err != nil {
 		return err
 	}
-	if err := os.WriteFile(path, []byte(r.page()), 0o644); err != nil {
-		return err
-	}
-	err = writeScaling(filepath.Join(filepath.Dir(path), scalingPage), r)
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil
-	}
-	return err
+	return os.WriteFile(path, []byte(r.page()), 0o644)
 }
 
 // page renders the report as Markdown. The output depends on the report alone.
@@ -70,3 +61,9 @@ func (r *report) page() string {
 	}
 	return b.String()
 }
+
+func tableHead(names ...string) string {
+	return tableRow(names...) + tableRow(slices.Repeat([]string{"---"}, len(names))...)
+}
+
+func tableRow(cells ...string) string { return "| " + strings.Join(cells, " | ") + " |\n" }

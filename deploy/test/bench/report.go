@@ -23,11 +23,10 @@ type report struct {
 
 // section holds the results of one part. All of its rows come from one run.
 type section struct {
-	Part    string        `json:"part"`
-	Run     runInfo       `json:"run"`
-	Rows    []row         `json:"rows"`
-	Scaling *scalingCosts `json:"scaling,omitempty"` // of the part spread, for the scaling page
-	Failed  string        `json:"failed,omitempty"`  // the error that ended the part early
+	Part   string  `json:"part"`
+	Run    runInfo `json:"run"`
+	Rows   []row   `json:"rows"`
+	Failed string  `json:"failed,omitempty"` // the error that ended the part early
 }
 
 func (s *section) empty() bool { return len(s.Rows) == 0 }
@@ -178,9 +177,6 @@ func (r *report) write(w io.Writer) error {
 			fmt.Fprintln(t, strings.Join(l.cells(), "\t")+"\t"+l.verdict())
 		}
 		fmt.Fprintf(t, "\n%s\n\n", strings.Join(s.notes(), "\n"))
-		if s.Scaling != nil {
-			fmt.Fprintf(t, "%s\n%s\n", s.Scaling.costTables(), s.Scaling.capacityTable())
-		}
 	}
 	return t.Flush()
 }

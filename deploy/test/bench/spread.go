@@ -49,9 +49,6 @@ type spreadCluster struct {
 type spreadRun struct {
 	*followedShop
 	clusters []*spreadCluster // the first is a single node
-	// pair is two nodes with slots and without an object store, of which one has all pages. It divides a single node's
-	// cost into its parts.
-	pair *servedCluster
 
 	restBefore, load, restAfter period
 }
@@ -71,11 +68,7 @@ func (b *bench) spread(ctx context.Context) (err error) {
 	return nil
 }
 
-func (r *spreadRun) startFollowers(ctx context.Context) (err error) {
-	r.pair, err = r.follow(ctx, "pair", 2, "--segment-blocks", spreadChunk, withoutStore, "--shards", "1", "--replicas", "1")
-	if err != nil {
-		return err
-	}
+func (r *spreadRun) startFollowers(ctx context.Context) error {
 	if err := r.startCluster(ctx, 1, 1); err != nil {
 		return err
 	}
@@ -108,7 +101,7 @@ func (r *spreadRun) awaitPlacement(ctx context.Context) error {
 			return err
 		}
 	}
-	return r.pair.Settled(ctx, 1)
+	return nil
 }
 
 // warmUp shows the clusters the load, lets them place their shards by it, and leaves them nothing to upload.
@@ -195,14 +188,10 @@ func (r *spreadRun) addCosts(ctx context.Context) error {
 		r.load.wal/1e6, measuredBursts, r.load.seconds, defaultReplicas, spreadChunk)
 	further, _ := r.secondsPerGB(r.clusters[0].servedCluster)
 	single := further[0]
-	pair, _ := r.secondsPerGB(r.pair)
-	pageless, withPages := slices.Min(pair), slices.Max(pair)
-	costs := &scalingCosts{WAL: pageless, Pages: withPages - pageless, Uploads: single - withPages}
 	for _, c := range r.clusters {
 		further, whole := r.secondsPerGB(c.servedCluster)
 		progress("seconds for a further GB: %.1f\n%s", further, c.nodes[0].Run(ctx, "node", "list").Stdout)
 		busiest := slices.Max(further)
-		costs.Clusters = append(costs.Clusters, clusterCost{Nodes: len(c.nodes), Busiest: busiest, Mean: mean(further)})
 
 		what := "the busiest node's CPU time for a further GB: " + counted(len(c.nodes), "node")
 		ours := of("busiest", "s", busiest)
@@ -214,7 +203,6 @@ func (r *spreadRun) addCosts(ctx context.Context) error {
 		r.report.compare(what, "≤ "+factor(c.goal), busiest <= c.goal*single, note, ours, of("a single node", "s", single),
 			withRest, uploaded, of("the mean node", "s", mean(further)), of("the least busy", "s", slices.Min(further)))
 	}
-	r.report.section("spread").Scaling = costs
 	return nil
 }
 

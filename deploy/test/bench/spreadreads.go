@@ -26,13 +26,12 @@ func (r *spreadRun) measureReads(ctx context.Context) error {
 	note := fmt.Sprintf("%d separate clients each keep as many reads in flight as there are nodes, uniformly of %d cached pages, at an LSN and over TLS. "+
 		"CPU time is divided by all reads of the cluster, without the cost at rest", separateReaders.count, hotPages)
 	var single measured
-	for i, c := range r.clusters {
+	for _, c := range r.clusters {
 		f, err := r.readFrom(ctx, c, oracle)
 		if err != nil {
 			return err
 		}
 		busiest := of("busiest", "µs", f.busiest...)
-		r.report.section("spread").Scaling.Clusters[i].Read = busiest.Median / 1e6
 		if len(c.nodes) == 1 {
 			single = of("a single node", "µs", f.all...)
 			continue

@@ -137,14 +137,14 @@ func newDriverSite(t *testing.T) *driverSite {
 	for i := range machines {
 		backend := haproxytest.Machine{SQL: network.Address(i) + ":5432", HTTP: network.Address(i) + ":8008"}
 		backends = append(backends, backend)
-		c := s.newCopyIn(sharedDirectory(t), backend.SQL)
+		c := s.newAgentIn(sharedDirectory(t), backend.SQL)
 		c.Wrapper = network.Enter(i)
 		period := slices.Index(c.Args, "--failover-after")
 		c.Args = slices.Delete(c.Args, period, period+2) // the page's promise is for the default
 		c.Args = append(c.Args, "--http", backend.HTTP, "--alias", "db.example,db1.example,db2.example")
 	}
-	s.createOn(s.copies[0])
-	s.startSpare(s.copies[1])
+	s.createOn(s.agents[0])
+	s.startSpare(s.agents[1])
 	s.must("create role app login password 'secret'", "create database shop owner app")
 	mustQuery(t, strings.Replace(s.url(), "/postgres?", "/shop?", 1), "create table work (worker int); alter table work owner to app")
 

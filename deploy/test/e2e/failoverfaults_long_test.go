@@ -21,7 +21,7 @@ import (
 	"everpage/wal/retry"
 )
 
-// failoverFault breaks something, and returns once that is over. holder is the index of that copy.
+// failoverFault breaks something, and returns once that is over. holder is the index of that agent.
 type failoverFault struct {
 	name   string
 	inject func(s *failoverSite, holder int)
@@ -29,9 +29,9 @@ type failoverFault struct {
 
 var failoverFaults = []failoverFault{
 	{"killed-backend", (*failoverSite).killBackend},
-	{"killed-mount", func(s *failoverSite, holder int) { s.killProcess(s.copies[holder], "mount --overlay") }},
+	{"killed-mount", func(s *failoverSite, holder int) { s.killProcess(s.agents[holder], "mount --overlay") }},
 	{"killed-command", (*failoverSite).killCommand},
-	{"stopped-command", func(s *failoverSite, holder int) { noError(s.t, s.copies[holder].Stop()) }},
+	{"stopped-command", func(s *failoverSite, holder int) { noError(s.t, s.agents[holder].Stop()) }},
 	{"freeze", (*failoverSite).freezeUntilReplaced},
 	{"short-freeze", (*failoverSite).freezeBriefly},
 	{"partition", func(s *failoverSite, holder int) { s.cutUntilReplaced(holder, "drop", "drop") }},
@@ -41,8 +41,8 @@ var failoverFaults = []failoverFault{
 	{"partition-with-a-node", (*failoverSite).cutWithNode},
 	{"power-cut", (*failoverSite).cutPower},
 	{"power-cut-with-a-node", (*failoverSite).cutPowerWithNode},
-	{"hung-postmaster", func(s *failoverSite, holder int) { s.hangUntilReplaced(holder, s.postmasterOf(s.copies[holder])) }},
-	{"hung-mount", func(s *failoverSite, holder int) { s.hangUntilReplaced(holder, s.mountOf(s.copies[holder])) }},
+	{"hung-postmaster", func(s *failoverSite, holder int) { s.hangUntilReplaced(holder, s.postmasterOf(s.agents[holder])) }},
+	{"hung-mount", func(s *failoverSite, holder int) { s.hangUntilReplaced(holder, s.mountOf(s.agents[holder])) }},
 	{"hung-disk", (*failoverSite).hangDisk},
 	{"hung-take-over", (*failoverSite).hangTakeOver},
 	{"link-between-nodes", harmless((*failoverSite).cutLinkBetweenNodes)},
@@ -55,10 +55,10 @@ var failoverFaults = []failoverFault{
 // harmless requires that the same server runs after a fault as before.
 func harmless(inject func(s *failoverSite, holder int)) func(s *failoverSite, holder int) {
 	return func(s *failoverSite, holder int) {
-		postmaster := s.postmasterOf(s.copies[holder])
+		postmaster := s.postmasterOf(s.agents[holder])
 		inject(s, holder)
 		s.awaitWell()
-		if s.holder() != holder || s.postmasterOf(s.copies[holder]) != postmaster {
+		if s.holder() != holder || s.postmasterOf(s.agents[holder]) != postmaster {
 			s.t.Error("a healthy primary was replaced")
 		}
 	}
@@ -84,38 +84,38 @@ func (s *failoverSite) aroundPeriod() {
 	noError(s.t, retry.Sleep(s.t.Context(), time.Duration(1500+s.random.IntN(2500))*time.Millisecond))
 }
 
-// awaitSuccessor returns once the other copy has confirmed some commits.
+// awaitSuccessor returns once the other agent has confirmed some commits.
 func (s *failoverSite) awaitSuccessor(holder int) {
-	s.awaitHolder(s.copies[1-holder])
+	s.awaitHolder(s.agents[1-holder])
 	s.wantCommits()
 }
 
 // killBackend opens a session of its own, since those of the load and of the mount may end at any time.
 func (s *failoverSite) killBackend(holder int) {
-	conn := openSession(s.t, primarytest.URL(s.copies[holder]))
+	conn := openSession(s.t, primarytest.URL(s.agents[holder]))
 	noError(s.t, syscall.Kill(int(conn.PgConn().PID()), syscall.SIGKILL))
 }
 
 func (s *failoverSite) killCommand(holder int) {
-	s.copies[holder].Signal(syscall.SIGKILL)
-	s.copies[holder].ExitCode()
+	s.agents[holder].Signal(syscall.SIGKILL)
+	s.agents[holder].ExitCode()
 }
 
 func (s *failoverSite) freezeUntilReplaced(holder int) {
 	s.mayBeStale.Store(true)
-	defer s.copies[holder].Freeze()()
+	defer s.agents[holder].Freeze()()
 	s.awaitSuccessor(holder)
 }
 
 func (s *failoverSite) freezeBriefly(holder int) {
 	s.mayBeStale.Store(true)
-	defer s.copies[holder].Freeze()()
+	defer s.agents[holder].Freeze()()
 	s.aroundPeriod()
 }
 
 // hangUntilReplaced leaves it to the holder to kill the process. The same machine takes over if the spare was unreachable of late.
 func (s *failoverSite) hangUntilReplaced(holder, pid int) {
-	directory := s.awaitHolder(s.copies[holder])
+	directory := s.awaitHolder(s.agents[holder])
 	noError(s.t, syscall.Kill(pid, syscall.SIGSTOP))
 	s.awaitOtherDirectory(directory)
 	s.wantCommits()
@@ -133,15 +133,15 @@ func (s *failoverSite) hangDisk(holder int) {
 
 // hangTakeOver freezes the spare's disk as soon as that takes over. The former holder must get the primary back.
 func (s *failoverSite) hangTakeOver(holder int) {
-	spare := s.copies[1-holder]
+	spare := s.agents[1-holder]
 	logged := len(spare.Log())
-	s.copies[holder].Signal(syscall.SIGTERM)
+	s.agents[holder].Signal(syscall.SIGTERM)
 	for ctx := withPatience(s.t); !strings.Contains(spare.Log()[logged:], "taking over"); {
 		noError(s.t, retry.Sleep(ctx, 2*time.Millisecond))
 	}
 	defer s.freezeDisk(1 - holder)()
-	s.copies[holder].ExitCode()
-	noError(s.t, s.copies[holder].Start())
+	s.agents[holder].ExitCode()
+	noError(s.t, s.agents[holder].Start())
 	s.awaitSuccessor(1 - holder)
 }
 
@@ -193,18 +193,18 @@ func (s *failoverSite) cutPower(holder int) {
 	ctx := s.t.Context()
 	machine := siteNodes + holder
 	noError(s.t, s.network.Rules(ctx, machine, "drop", "drop", s.network.Subnet()))
-	s.copies[holder].Freeze()
+	s.agents[holder].Freeze()
 	noError(s.t, s.disks[holder].Cut())
-	_ = s.copies[holder].KillMachine() // its mounts go with the disk
+	_ = s.agents[holder].KillMachine() // its mounts go with the disk
 	noError(s.t, s.disks[holder].Unmount(ctx))
 	noError(s.t, s.disks[holder].Mount(ctx))
-	s.tearPages(s.copies[holder])
+	s.tearPages(s.agents[holder])
 	s.awaitSuccessor(holder)
 	noError(s.t, s.network.Heal(ctx, machine))
 }
 
-// tearPages zeroes the second half of each page that a power cut has left of a copy's tables.
-func (s *failoverSite) tearPages(c *primarytest.Copy) {
+// tearPages zeroes the second half of each page that a power cut has left of an agent's tables.
+func (s *failoverSite) tearPages(c *primarytest.Agent) {
 	const half = pg.BlockSize / 2
 	for _, dir := range c.Directories() {
 		paths, err := filepath.Glob(filepath.Join(clone.OverlayOf(dir), "base", "*", "*[0-9]"))

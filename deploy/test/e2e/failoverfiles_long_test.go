@@ -66,7 +66,7 @@ func (l *filesLoad) startBackup() {
 	noError(l.t, exec.CommandContext(l.t.Context(), "./backuptools.sh").Run())
 	command := l.pgBackRest("$PWD") + " archive-push $PWD/%p" // the machines have different directories
 	l.must("alter system set archive_mode = on", "alter system set archive_command = '"+command+"'")
-	before := l.copies[l.holder()]
+	before := l.agents[l.holder()]
 	directory := l.awaitHolder(before)
 	noError(l.t, before.Stop())
 	holder, _ := l.awaitOtherDirectory(directory)
@@ -129,12 +129,12 @@ func (l *filesLoad) compare() {
 	})
 	l.subscriber.MustSQL(l.t, "postgres", "drop subscription subscriber")
 	if l.hasBackup() {
-		want(l.t, l.restoreBackup(l.copies[l.holder()]).URI("postgres"), digest, rows)
+		want(l.t, l.restoreBackup(l.agents[l.holder()]).URI("postgres"), digest, rows)
 	}
 }
 
 // restoreBackup returns a server that has replayed the whole archive on the first backup.
-func (l *filesLoad) restoreBackup(holder *primarytest.Copy) *pgtest.Server {
+func (l *filesLoad) restoreBackup(holder *primarytest.Agent) *pgtest.Server {
 	l.asServer(holder, l.pgBackRest(dataOf(holder))+" --pg1-socket-path="+holder.Sockets+" check")
 	dir := filepath.Join(sharedDirectory(l.t), "restored")
 	l.asServer(holder, "cd /; "+l.pgBackRest(dir)+" --archive-mode=off restore")

@@ -53,7 +53,7 @@ func (s *failoverSite) startFullLoad() *failoverLoad {
 	l.write("confirmed to a client that cancels", s.url(), canceled(count))
 	l.write("confirmed by COMMIT PREPARED", s.url(), l.commitInTwoPhases)
 	read := l.watch("read on a primary")
-	for _, c := range s.copies { // each keeps its connection for as long as it can
+	for _, c := range s.agents { // each keeps its connection for as long as it can
 		l.clients.Go(ledger.Dial(primarytest.URL(c)), loadPause, s.readLast)
 		l.clients.Go(ledger.Dial(primarytest.URL(c)), loadPause, read.readNewest)
 	}

@@ -58,7 +58,7 @@ func TestFailoversOnEachMajor(t *testing.T) {
 
 const (
 	siteNodes  = 3
-	siteCopies = 2
+	siteAgents = 2
 	// siteCounters is the number of rows, one to a page, that make the database larger than its disk.
 	siteCounters = 15000
 )
@@ -69,7 +69,7 @@ type failoverSite struct {
 	major       int
 	random      *rand.Rand
 	network     *netns.Network
-	disks       []*clonetest.Disk // of the copies
+	disks       []*clonetest.Disk // of the agents
 	nodeToken   string            // file
 	adminCert   string            // file
 	standbyCert string            // file
@@ -86,7 +86,7 @@ func newFailoverSite(t *testing.T, major int, options ...string) *failoverSite {
 	s.major = major
 	s.standbyCert = filepath.Join(sharedDirectory(t), "standby.pem")
 	var err error
-	s.network, err = netns.New(t.Context(), os.Getpid()%10000, siteNodes+siteCopies)
+	s.network, err = netns.New(t.Context(), os.Getpid()%10000, siteNodes+siteAgents)
 	noError(t, err)
 	t.Cleanup(func() { noError(t, s.network.Close()) })
 	t.Setenv("EVERPAGE_TLS_CERT", s.adminCert)
@@ -100,13 +100,13 @@ func newFailoverSite(t *testing.T, major int, options ...string) *failoverSite {
 			s.makeCredentials()
 		}
 	}
-	for i := range siteCopies {
+	for i := range siteAgents {
 		disk, dir := newExt4(t, 2<<30)
 		s.disks = append(s.disks, disk)
-		c := s.newCopyIn(dir, s.network.Address(siteNodes+i)+":5432")
+		c := s.newAgentIn(dir, s.network.Address(siteNodes+i)+":5432")
 		c.Options = slices.Concat(c.Options, forAllClients, []string{"-c", "wal_retrieve_retry_interval=500ms"}, options)
 		c.Wrapper = s.network.Enter(siteNodes + i)
-		c.LogFile = filepath.Join(files, fmt.Sprint("copy", i))
+		c.LogFile = filepath.Join(files, fmt.Sprint("agent", i))
 	}
 	s.createDatabase()
 	return s
@@ -139,12 +139,12 @@ func (s *failoverSite) makeCredentials() {
 }
 
 func (s *failoverSite) createDatabase() {
-	first := s.copies[0]
+	first := s.agents[0]
 	noError(s.t, first.Start(first.CreateArgs()...))
 	s.awaitHolder(first)
 	s.must(ledger.CreateTable, "create table counters (id int primary key, n int, pad text) with (fillfactor = 10)",
 		fmt.Sprintf("insert into counters select i, 0, repeat('x', 500) from generate_series(1, %d) i", siteCounters))
-	s.startSpare(s.copies[1])
+	s.startSpare(s.agents[1])
 }
 
 // readLast requires the last confirmed commit of a server that answers. It waits for one that is paused.
@@ -192,23 +192,23 @@ func (s *failoverSite) run(schedule []failoverFault) {
 	})
 }
 
-// holder returns the index of that copy.
+// holder returns the index of that agent.
 func (s *failoverSite) holder() int {
 	view := s.awaitView("there is a holder", func(v *pb.PrimaryView) bool { return v.Holder != nil })
-	return slices.IndexFunc(s.copies, func(c *primarytest.Copy) bool { return c.Address == view.Holder.Address })
+	return slices.IndexFunc(s.agents, func(c *primarytest.Agent) bool { return c.Address == view.Holder.Address })
 }
 
-// awaitWell starts the copies that have ended, as a service manager would, and checks the primary once it has a spare.
+// awaitWell starts the agents that have ended, as a service manager would, and checks the primary once it has a spare.
 func (s *failoverSite) awaitWell() {
 	s.t.Helper()
-	for _, c := range s.copies {
+	for _, c := range s.agents {
 		if !c.Running() {
 			noError(s.t, c.Start())
 		}
 	}
 	s.wantCommits()
 	s.awaitView("a spare could take over", func(v *pb.PrimaryView) bool {
-		return v.Holder != nil && v.Followed != "" && v.Refusal == "" && v.Order == nil && len(v.Spares) == siteCopies-1
+		return v.Holder != nil && v.Followed != "" && v.Refusal == "" && v.Order == nil && len(v.Spares) == siteAgents-1
 	})
 	s.wantCommits()
 	eventually(s.t, "the counters can be read", func() (bool, string) {

@@ -26,20 +26,20 @@ import (
 	pb "everpage/pageapi/pagepb/everpage/v1"
 )
 
-// httpCopy is a copy with --http.
-type httpCopy struct {
-	*primarytest.Copy
+// httpAgent is an agent with --http.
+type httpAgent struct {
+	*primarytest.Agent
 	http string
 }
 
-func (m *managed) newHTTPCopy() httpCopy {
-	c := httpCopy{m.newCopy(), fmt.Sprint("127.0.0.1:", freePort(m.t))}
+func (m *managed) newHTTPAgent() httpAgent {
+	c := httpAgent{m.newAgent(), fmt.Sprint("127.0.0.1:", freePort(m.t))}
 	c.Args = append(c.Args, "--http", c.http)
 	return c
 }
 
 // request returns the status 0 if nothing answers.
-func (c httpCopy) request(t *testing.T, method, path string) (status int, body string) {
+func (c httpAgent) request(t *testing.T, method, path string) (status int, body string) {
 	t.Helper()
 	req, err := http.NewRequestWithContext(withPatience(t), method, "http://"+c.http+path, nil)
 	noError(t, err)
@@ -54,7 +54,7 @@ func (c httpCopy) request(t *testing.T, method, path string) (status int, body s
 }
 
 // awaitChecks waits for the statuses of /primary and /readiness. /liveness must pass, and no answer may have a body.
-func (c httpCopy) awaitChecks(t *testing.T, primary, readiness int) {
+func (c httpAgent) awaitChecks(t *testing.T, primary, readiness int) {
 	t.Helper()
 	statuses := map[string]int{"/primary": primary, "/readiness": readiness, "/liveness": http.StatusOK}
 	for path, wanted := range statuses {
@@ -68,7 +68,7 @@ func (c httpCopy) awaitChecks(t *testing.T, primary, readiness int) {
 }
 
 // isHealthyForCompose runs the health check of the Compose file.
-func (c httpCopy) isHealthyForCompose(t *testing.T) bool {
+func (c httpAgent) isHealthyForCompose(t *testing.T) bool {
 	t.Helper()
 	content, err := os.ReadFile("../../compose/primary/compose.yaml")
 	noError(t, err)
@@ -86,15 +86,15 @@ func (c httpCopy) isHealthyForCompose(t *testing.T) bool {
 // proxied is a holder and a spare behind HAProxy.
 type proxied struct {
 	*managed
-	first, second httpCopy
+	first, second httpAgent
 	proxy         *haproxytest.Proxy
 	proxyURL      string
 }
 
 func newProxied(t *testing.T, nodes int) *proxied {
 	p := &proxied{managed: newManaged(t, nodes)}
-	p.first = p.newHTTPCopy()
-	p.second = p.newHTTPCopy()
+	p.first = p.newHTTPAgent()
+	p.second = p.newHTTPAgent()
 	proxy, err := haproxytest.Start(withPatience(t), t.TempDir(),
 		haproxytest.Machine{SQL: p.first.Address, HTTP: p.first.http}, haproxytest.Machine{SQL: p.second.Address, HTTP: p.second.http})
 	noError(t, err)
@@ -108,8 +108,8 @@ func newProxied(t *testing.T, nodes int) *proxied {
 	address := url.URL{Scheme: "postgresql", User: url.UserPassword("postgres", primarytest.Password), Host: proxy.Address, Path: "/postgres"}
 	p.proxy = proxy
 	p.proxyURL = address.String() + "?sslmode=require"
-	p.createOn(p.first.Copy)
-	p.startSpare(p.second.Copy)
+	p.createOn(p.first.Agent)
+	p.startSpare(p.second.Agent)
 	return p
 }
 
@@ -138,8 +138,8 @@ func (p *proxied) openSession() *pgx.Conn {
 	return conn
 }
 
-// wantServedBy requires that a session commits, and on which copy.
-func (p *proxied) wantServedBy(conn *pgx.Conn, c httpCopy) {
+// wantServedBy requires that a session commits, and on which agent.
+func (p *proxied) wantServedBy(conn *pgx.Conn, c httpAgent) {
 	p.t.Helper()
 	var port string
 	noError(p.t, conn.QueryRow(withPatience(p.t), "select current_setting('port') from lo_create(0)").Scan(&port))
@@ -158,14 +158,14 @@ func TestHAProxyFollowsThePrimary_Slow(t *testing.T) {
 	p.wantServedBy(p.openSession(), p.second) // the proxy lets this one attempt wait for the take-over
 	p.wantCommitsAfter("SIGTERM")
 
-	directory := p.awaitHolder(p.second.Copy)
+	directory := p.awaitHolder(p.second.Agent)
 	var backend int
 	noError(t, p.openSession().QueryRow(withPatience(t), "select pg_backend_pid()").Scan(&backend))
 	noError(t, syscall.Kill(backend, syscall.SIGKILL))
 	p.awaitOtherDirectory(directory)
 	p.wantCommitsAfter("a killed backend")
 
-	p.startSpare(p.first.Copy)
+	p.startSpare(p.first.Agent)
 	idle := p.openSession()
 	p.wantServedBy(idle, p.second)
 	thaw := p.second.Freeze()
@@ -179,7 +179,7 @@ func TestHAProxyFollowsThePrimary_Slow(t *testing.T) {
 	p.wantCommitsAfter("a frozen machine")
 
 	thaw()
-	p.awaitSpare(p.second.Copy)
+	p.awaitSpare(p.second.Agent)
 	p.wantServedBy(successor, p.first)
 	p.wantCommits()
 }
@@ -236,14 +236,14 @@ func TestPauseClosesNoSessionBehindHAProxy_Slow(t *testing.T) {
 	p.wantServedBy(session, p.first)
 }
 
-func TestHTTPOfACopyTellsOnlyItsState_Slow(t *testing.T) {
+func TestHTTPOfAAgentTellsOnlyItsState_Slow(t *testing.T) {
 	t.Parallel()
 	m := newManaged(t, 1)
-	holder := m.newHTTPCopy()
-	spare := m.newHTTPCopy()
+	holder := m.newHTTPAgent()
+	spare := m.newHTTPAgent()
 	noError(t, spare.Start())
 	spare.awaitChecks(t, http.StatusServiceUnavailable, http.StatusServiceUnavailable) // there is no database yet
-	m.createOn(holder.Copy)
+	m.createOn(holder.Agent)
 	holder.awaitChecks(t, http.StatusOK, http.StatusOK)
 	spare.awaitChecks(t, http.StatusServiceUnavailable, http.StatusOK)
 	if !holder.isHealthyForCompose(t) || spare.isHealthyForCompose(t) {
@@ -287,20 +287,20 @@ func TestFailoverIsMonitored_Slow(t *testing.T) {
 		})
 		return metrics
 	}
-	first := m.newHTTPCopy()
-	second := m.newHTTPCopy()
-	m.createOn(first.Copy)
-	m.startSpare(second.Copy)
+	first := m.newHTTPAgent()
+	second := m.newHTTPAgent()
+	m.createOn(first.Agent)
+	m.startSpare(second.Agent)
 
 	noError(t, first.Stop())
-	m.awaitHolder(second.Copy)
+	m.awaitHolder(second.Agent)
 	if metrics := awaitMetric("\neverpage_primary_failover_time_seconds "); strings.Contains(metrics, unplanned) {
 		t.Errorf("a move counts as unplanned:\n%s", metrics)
 	}
 
-	m.startSpare(first.Copy)
+	m.startSpare(first.Agent)
 	noError(t, second.KillMachine())
-	m.awaitHolder(first.Copy)
+	m.awaitHolder(first.Agent)
 	metrics := awaitMetric(unplanned)
 	metrics += ask(t, first.http, "/metrics", http.StatusOK, "")
 	rules, err := os.ReadFile("../../prometheus/alerts.yml")

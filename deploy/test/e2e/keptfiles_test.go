@@ -22,10 +22,10 @@ import (
 	pb "everpage/pageapi/pagepb/everpage/v1"
 )
 
-func dataOf(c *primarytest.Copy) string { return filepath.Join(c.Home(), "data") }
+func dataOf(c *primarytest.Agent) string { return filepath.Join(c.Home(), "data") }
 
-// asServer runs a script as the server's account, in the data directory of a copy.
-func (m *managed) asServer(c *primarytest.Copy, script string) string {
+// asServer runs a script as the server's account, in the data directory of an agent.
+func (m *managed) asServer(c *primarytest.Agent, script string) string {
 	m.t.Helper()
 	cmd := exec.CommandContext(withPatience(m.t), "runuser", "-u", "postgres", "--", "sh", "-ec", script)
 	cmd.Dir = dataOf(c)
@@ -36,8 +36,8 @@ func (m *managed) asServer(c *primarytest.Copy, script string) string {
 	return string(out)
 }
 
-// crash kills a process of the holder's server, and returns the copy that runs its successor.
-func (m *managed) crash(holder *primarytest.Copy) *primarytest.Copy {
+// crash kills a process of the holder's server, and returns the agent that runs its successor.
+func (m *managed) crash(holder *primarytest.Agent) *primarytest.Agent {
 	m.t.Helper()
 	directory := m.awaitHolder(holder)
 	m.killProcess(holder, "checkpointer")
@@ -105,10 +105,10 @@ const (
 func TestLogicalSlotLagsThroughFailovers_Slow(t *testing.T) {
 	t.Parallel()
 	m := newManaged(t, 3)
-	holder := m.newCopy()
+	holder := m.newAgent()
 	holder.Options = append(holder.Options, forAllClients...)
 	m.createOn(holder)
-	unfit := m.newCopy()
+	unfit := m.newAgent()
 	m.must("create table log (i int)", createCDCSlot, createPhysicalSlot)
 	noError(t, unfit.Start())
 	wantText(t, diagnosed(t, m.node(), "failover", "could not take over").Cause, "requires wal_level = logical")
@@ -150,7 +150,7 @@ func TestNewNodeGetsTheKeptFiles_Slow(t *testing.T) {
 		return len(chunks) >= 4, fmt.Sprint(chunks)                          // three of them for the configuration
 	})
 	noError(t, os.RemoveAll(filepath.Join(old.Data(), "kept")))
-	second := m.newCopy()
+	second := m.newAgent()
 	noError(t, second.Start())
 	m.awaitHolder(second)
 	if got := m.asServer(second, listFiles); got != files {

@@ -28,7 +28,7 @@ type managed struct {
 	args   []string // of each node
 	token  string   // file
 	bin    string
-	copies []*primarytest.Copy
+	agents []*primarytest.Agent
 	ledger ledger.Ledger
 }
 
@@ -66,12 +66,12 @@ func (m *managed) servers() string {
 	return strings.Join(addresses, ",")
 }
 
-// newCopy returns a copy that is not started.
-func (m *managed) newCopy() *primarytest.Copy {
-	return m.newCopyIn(sharedDirectory(m.t), fmt.Sprint("127.0.0.1:", freePort(m.t)))
+// newAgent returns an agent that is not started.
+func (m *managed) newAgent() *primarytest.Agent {
+	return m.newAgentIn(sharedDirectory(m.t), fmt.Sprint("127.0.0.1:", freePort(m.t)))
 }
 
-func (m *managed) newCopyIn(dir, address string) *primarytest.Copy {
+func (m *managed) newAgentIn(dir, address string) *primarytest.Agent {
 	t := m.t
 	noError(t, os.Chmod(dir, 0o755))
 	c, err := primarytest.New(primarytest.Config{
@@ -83,39 +83,39 @@ func (m *managed) newCopyIn(dir, address string) *primarytest.Copy {
 		noError(t, c.KillMachine())
 		if t.Failed() {
 			log := c.Log()
-			t.Logf("log of the copy at %s:\n%s", c.Address, log[max(0, len(log)-12000):])
+			t.Logf("log of the agent at %s:\n%s", c.Address, log[max(0, len(log)-12000):])
 		}
 	})
-	m.copies = append(m.copies, c)
+	m.agents = append(m.agents, c)
 	return c
 }
 
 // create returns the holder of a new database with the table of the ledger.
-func (m *managed) create() *primarytest.Copy { return m.createOn(m.newCopy()) }
+func (m *managed) create() *primarytest.Agent { return m.createOn(m.newAgent()) }
 
-func (m *managed) createOn(c *primarytest.Copy) *primarytest.Copy {
+func (m *managed) createOn(c *primarytest.Agent) *primarytest.Agent {
 	noError(m.t, c.Start(c.CreateArgs()...))
 	m.awaitHolder(c)
 	m.must(ledger.CreateTable)
 	return c
 }
 
-func (m *managed) addSpare() *primarytest.Copy {
-	c := m.newCopy()
+func (m *managed) addSpare() *primarytest.Agent {
+	c := m.newAgent()
 	m.startSpare(c)
 	return c
 }
 
-func (m *managed) startSpare(c *primarytest.Copy, args ...string) {
+func (m *managed) startSpare(c *primarytest.Agent, args ...string) {
 	m.t.Helper()
 	noError(m.t, c.Start(args...))
 	m.awaitSpare(c)
 }
 
-func (m *managed) awaitSpare(c *primarytest.Copy) {
+func (m *managed) awaitSpare(c *primarytest.Agent) {
 	m.t.Helper()
-	m.awaitView("the copy is a spare", func(v *pb.PrimaryView) bool {
-		return slices.ContainsFunc(v.Spares, func(x *pb.PrimaryCopy) bool { return x.Address == c.Address && x.Problem == "" })
+	m.awaitView("the agent is a spare", func(v *pb.PrimaryView) bool {
+		return slices.ContainsFunc(v.Spares, func(x *pb.PrimaryAgent) bool { return x.Address == c.Address && x.Problem == "" })
 	})
 }
 
@@ -144,10 +144,10 @@ func (m *managed) awaitView(what string, ok func(*pb.PrimaryView) bool) (view *p
 	return view
 }
 
-// awaitHolder waits until the nodes follow a copy's server, and returns its directory.
-func (m *managed) awaitHolder(c *primarytest.Copy) string {
+// awaitHolder waits until the nodes follow an agent's server, and returns its directory.
+func (m *managed) awaitHolder(c *primarytest.Agent) string {
 	m.t.Helper()
-	view := m.awaitView("the copy at "+c.Address+" runs the primary", func(v *pb.PrimaryView) bool {
+	view := m.awaitView("the agent at "+c.Address+" runs the primary", func(v *pb.PrimaryView) bool {
 		return v.Holder.GetAddress() == c.Address && v.Followed != ""
 	})
 	m.commitOn(primarytest.URL(c))
@@ -164,7 +164,7 @@ func (m *managed) commitOn(url string) {
 	})
 }
 
-func (m *managed) url() string { return primarytest.URL(m.copies...) }
+func (m *managed) url() string { return primarytest.URL(m.agents...) }
 
 // must runs statements on the primary.
 func (m *managed) must(statements ...string) {
@@ -234,31 +234,31 @@ func (m *managed) wantNoLogin() {
 
 const showStandbyNames = "show synchronous_standby_names"
 
-func (m *managed) awaitLog(c *primarytest.Copy, text string) {
+func (m *managed) awaitLog(c *primarytest.Agent, text string) {
 	m.t.Helper()
-	eventually(m.t, "the copy says "+text, func() (bool, string) { return strings.Contains(c.Log(), text), "" })
+	eventually(m.t, "the agent says "+text, func() (bool, string) { return strings.Contains(c.Log(), text), "" })
 }
 
-func (m *managed) awaitDirectories(c *primarytest.Copy, n int) {
+func (m *managed) awaitDirectories(c *primarytest.Agent, n int) {
 	m.t.Helper()
-	eventually(m.t, fmt.Sprintf("the copy has %d directories", n), func() (bool, string) { return len(c.Directories()) == n, fmt.Sprint(c.Directories()) })
+	eventually(m.t, fmt.Sprintf("the agent has %d directories", n), func() (bool, string) { return len(c.Directories()) == n, fmt.Sprint(c.Directories()) })
 }
 
-// killProcess kills a descendant of a copy whose command line has a text.
-func (m *managed) killProcess(c *primarytest.Copy, text string) {
+// killProcess kills a descendant of an agent whose command line has a text.
+func (m *managed) killProcess(c *primarytest.Agent, text string) {
 	m.t.Helper()
 	pids := c.Processes(text)
 	if len(pids) == 0 {
-		m.t.Fatalf("the copy has no process with %q", text)
+		m.t.Fatalf("the agent has no process with %q", text)
 	}
 	noError(m.t, syscall.Kill(pids[len(pids)-1], syscall.SIGKILL))
 }
 
-// awaitOtherDirectory waits until the nodes follow another directory than one, and returns its copy.
-func (m *managed) awaitOtherDirectory(old string) (holder *primarytest.Copy, directory string) {
+// awaitOtherDirectory waits until the nodes follow another directory than one, and returns its agent.
+func (m *managed) awaitOtherDirectory(old string) (holder *primarytest.Agent, directory string) {
 	m.t.Helper()
 	view := m.awaitView("a successor is followed", func(v *pb.PrimaryView) bool { return v.Holder != nil && v.Followed != "" && v.Followed != old })
-	holder = m.copies[slices.IndexFunc(m.copies, func(c *primarytest.Copy) bool { return c.Address == view.Holder.Address })]
+	holder = m.agents[slices.IndexFunc(m.agents, func(c *primarytest.Agent) bool { return c.Address == view.Holder.Address })]
 	return holder, m.awaitHolder(holder)
 }
 

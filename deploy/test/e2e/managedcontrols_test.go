@@ -17,7 +17,7 @@ import (
 func TestOperatorControls_Slow(t *testing.T) {
 	t.Parallel()
 	m := newManaged(t, 1)
-	first := m.newCopy()
+	first := m.newAgent()
 	first.Wrapper = []string{"env", "-u", "LANG", "-u", "LC_ALL", "-u", "LC_CTYPE"}
 	noError(t, os.MkdirAll(filepath.Join(first.Home(), "lost+found"), 0o700))
 	m.createOn(first)
@@ -48,7 +48,7 @@ func TestOperatorControls_Slow(t *testing.T) {
 	refused(t, m.node(), 1, []string{"there is no spare"}, "history", "fail-over", "--to", "nowhere")
 	refused(t, m.node(), 1, []string{"already runs"}, "history", "fail-over", "--to", first.Address)
 	refused(t, m.node(), 1, []string{"specify one of those"}, "history", "fail-over", "--to", "127.0.0.1")
-	for _, successor := range []*primarytest.Copy{third, second, third} {
+	for _, successor := range []*primarytest.Agent{third, second, third} {
 		m.awaitSpare(successor)
 		wantText(t, m.node().Must(t, "history", "fail-over", "--to", successor.Address), successor.Home())
 		want(t, primarytest.URL(successor), "select pg_is_in_recovery()", "f") // at the first attempt
@@ -58,14 +58,14 @@ func TestOperatorControls_Slow(t *testing.T) {
 func TestServerHasTheClustersCertificate_Slow(t *testing.T) {
 	t.Parallel()
 	m := newManaged(t, 1)
-	first := m.newCopy()
+	first := m.newAgent()
 	first.Args = append(first.Args, "--alias", "db.example")
 	m.createOn(first)
 	want(t, m.url(), "select string_agg(type, ' ') from pg_hba_file_rules where address = 'all'", "hostssl")
 	authority := filepath.Join(t.TempDir(), "ca.pem")
 	noError(t, os.WriteFile(authority, []byte(m.node().Must(t, "cert", "authority")), 0o600))
 	// libpq connects to the address, and verifies the name.
-	login := func(c *primarytest.Copy, name string) error {
+	login := func(c *primarytest.Agent, name string) error {
 		host, port, _ := strings.Cut(c.Address, ":")
 		conninfo := fmt.Sprintf("host=%s hostaddr=%s port=%s user=postgres sslmode=verify-full sslrootcert=%s", name, host, port, authority)
 		psql := exec.CommandContext(withPatience(t), filepath.Join(m.bin, "psql"), "-X", "-c", "select", conninfo)
@@ -79,7 +79,7 @@ func TestServerHasTheClustersCertificate_Slow(t *testing.T) {
 	noError(t, login(first, "127.0.0.1"))
 	wantText(t, fmt.Sprint(login(first, "other.example")), "does not match host name")
 
-	second := m.newCopyIn(sharedDirectory(t), fmt.Sprint("127.0.0.2:", freePort(t)))
+	second := m.newAgentIn(sharedDirectory(t), fmt.Sprint("127.0.0.2:", freePort(t)))
 	m.startSpare(second)
 	eventually(t, "the certificate names the spare", func() (bool, string) { return login(first, "127.0.0.2") == nil, "" })
 	noError(t, first.Stop())

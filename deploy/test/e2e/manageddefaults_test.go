@@ -18,7 +18,7 @@ import (
 func TestMemorySettingsAreComputed(t *testing.T) {
 	t.Parallel()
 	m := newManaged(t, 1)
-	c := m.newCopy()
+	c := m.newAgent()
 	c.Options = nil
 	m.createOn(c)
 	const source = "select setting || ' ' || source from pg_settings where name = "

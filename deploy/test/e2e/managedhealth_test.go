@@ -23,7 +23,7 @@ import (
 // pastStuck is longer than a holder waits for a part that is silent.
 const pastStuck = 35 * time.Second
 
-func (m *managed) postmasterOf(c *primarytest.Copy) int {
+func (m *managed) postmasterOf(c *primarytest.Agent) int {
 	m.t.Helper()
 	firstLine, _, _ := strings.Cut(textOfFile(m.t, filepath.Join(c.Home(), "data", "postmaster.pid")), "\n")
 	postmaster, err := strconv.Atoi(firstLine)
@@ -32,17 +32,17 @@ func (m *managed) postmasterOf(c *primarytest.Copy) int {
 }
 
 // mountOf returns the process that serves a holder's data directory.
-func (m *managed) mountOf(c *primarytest.Copy) int {
+func (m *managed) mountOf(c *primarytest.Agent) int {
 	m.t.Helper()
 	pids := c.Processes("mount --overlay")
 	if len(pids) == 0 {
-		m.t.Fatal("the copy has no mount")
+		m.t.Fatal("the agent has no mount")
 	}
 	return pids[len(pids)-1]
 }
 
-// wantSameServer requires that a copy commits with the server that it had.
-func (m *managed) wantSameServer(c *primarytest.Copy, postmaster int) {
+// wantSameServer requires that an agent commits with the server that it had.
+func (m *managed) wantSameServer(c *primarytest.Agent, postmaster int) {
 	m.t.Helper()
 	m.awaitHolder(c)
 	if m.postmasterOf(c) != postmaster {
@@ -146,7 +146,7 @@ func TestSpareWithTheHoldersAddressIsNotReady(t *testing.T) {
 	t.Parallel()
 	m := newManaged(t, 1)
 	holder := m.create()
-	twin := m.newCopyIn(sharedDirectory(t), holder.Address)
+	twin := m.newAgentIn(sharedDirectory(t), holder.Address)
 	twin.Options = append(twin.Options, "-p", fmt.Sprint(freePort(t)))
 	noError(t, twin.Start())
 	m.awaitView("the spare is not ready", func(v *pb.PrimaryView) bool {
@@ -157,18 +157,18 @@ func TestSpareWithTheHoldersAddressIsNotReady(t *testing.T) {
 func TestWrongOptionsEndTheCommand(t *testing.T) {
 	t.Parallel()
 	m := newManaged(t, 1)
-	for message, spoil := range map[string]func(*primarytest.Copy){
-		"no_such_setting": func(c *primarytest.Copy) { c.Options = append(c.Options, "-c", "no_such_setting=1") },
-		"--pg-bin":        func(c *primarytest.Copy) { c.Args = append(c.Args, "--pg-bin", t.TempDir()) },
-		"--http":          func(c *primarytest.Copy) { c.Args = append(c.Args, "--http", "8008") },
-		"--alias":         func(c *primarytest.Copy) { c.Args = append(c.Args, "--alias", "two words") },
-		"invalid locale":  func(c *primarytest.Copy) { c.Wrapper = []string{"env", "LC_ALL=xx_XX"} },
-		"too long": func(c *primarytest.Copy) {
+	for message, spoil := range map[string]func(*primarytest.Agent){
+		"no_such_setting": func(c *primarytest.Agent) { c.Options = append(c.Options, "-c", "no_such_setting=1") },
+		"--pg-bin":        func(c *primarytest.Agent) { c.Args = append(c.Args, "--pg-bin", t.TempDir()) },
+		"--http":          func(c *primarytest.Agent) { c.Args = append(c.Args, "--http", "8008") },
+		"--alias":         func(c *primarytest.Agent) { c.Args = append(c.Args, "--alias", "two words") },
+		"invalid locale":  func(c *primarytest.Agent) { c.Wrapper = []string{"env", "LC_ALL=xx_XX"} },
+		"too long": func(c *primarytest.Agent) {
 			c.Dir = filepath.Join(c.Dir, strings.Repeat("d", 100))
 			noError(t, os.Mkdir(c.Dir, 0o755))
 		},
 	} {
-		c := m.newCopy()
+		c := m.newAgent()
 		create := c.CreateArgs()
 		spoil(c)
 		noError(t, c.Start(create...))

@@ -29,7 +29,7 @@ import (
 func TestNothingPassesWithoutAMajority_Slow(t *testing.T) {
 	t.Parallel()
 	m := newManaged(t, 3)
-	c := m.newCopy()
+	c := m.newAgent()
 	c.Options = append(c.Options, forAllClients...)
 	c.Args[slices.Index(c.Args, "--failover-after")+1] = "5m" // so that the server is not paused
 	m.createOn(c)
@@ -119,7 +119,7 @@ func TestNothingPassesWithoutAMajority_Slow(t *testing.T) {
 func TestStandbyFetchesOnlyConfirmedWAL_Slow(t *testing.T) {
 	t.Parallel()
 	m := newManaged(t, 3)
-	holder := m.newCopy()
+	holder := m.newAgent()
 	holder.Args[slices.Index(holder.Args, "--failover-after")+1] = "10s" // so that the server is not paused
 	m.createOn(holder)
 	spare := m.addSpare()
@@ -159,7 +159,7 @@ func TestStandbyFetchesOnlyConfirmedWAL_Slow(t *testing.T) {
 }
 
 // restartWith changes settings by ALTER SYSTEM, and has the holder start its server again.
-func (m *managed) restartWith(c *primarytest.Copy, settings ...string) {
+func (m *managed) restartWith(c *primarytest.Agent, settings ...string) {
 	for _, setting := range settings {
 		m.must("alter system set " + setting)
 	}
@@ -170,8 +170,8 @@ func (m *managed) restartWith(c *primarytest.Copy, settings ...string) {
 	m.awaitHolder(c)
 }
 
-// writeHBA replaces the pg_hba.conf of a copy's server, and has it reloaded.
-func (m *managed) writeHBA(c *primarytest.Copy, content string) {
+// writeHBA replaces the pg_hba.conf of an agent's server, and has it reloaded.
+func (m *managed) writeHBA(c *primarytest.Agent, content string) {
 	noError(m.t, os.WriteFile(filepath.Join(c.Home(), "data", "pg_hba.conf"), []byte(content), 0o600))
 	noError(m.t, syscall.Kill(m.postmasterOf(c), syscall.SIGHUP))
 }
@@ -210,7 +210,7 @@ func (l *heldLoad) awaitCommits() {
 
 // failOverInOutage restarts all nodes, which must get the WAL again. It then kills them, lets the clients try for as long as the
 // server runs, and kills the holder's machine. It returns once the nodes follow a spare.
-func (l *heldLoad) failOverInOutage(holder *primarytest.Copy) (successor *primarytest.Copy) {
+func (l *heldLoad) failOverInOutage(holder *primarytest.Agent) (successor *primarytest.Agent) {
 	startNodes := func() {
 		for _, n := range l.nodes {
 			noError(l.t, n.StartAgain(l.t.Context()))
@@ -342,7 +342,7 @@ func (m *managed) followWAL(from pg.LSN) pg.LSN {
 func TestSubscriptionConfirmsOnlyWhatTheNodesHave_Slow(t *testing.T) {
 	t.Parallel()
 	m := newManaged(t, 1)
-	c := m.newCopy()
+	c := m.newAgent()
 	c.Options = append(c.Options, "-c", "wal_retrieve_retry_interval=100ms")
 	c.Args[slices.Index(c.Args, "--failover-after")+1] = "5m" // so that the server is not paused
 	m.createOn(c)

@@ -16,8 +16,8 @@ import (
 	"everpage/wal/live"
 )
 
-// nameOf returns the name under which the nodes know a copy.
-func nameOf(t *testing.T, c *primarytest.Copy) string {
+// nameOf returns the name under which the nodes know an agent.
+func nameOf(t *testing.T, c *primarytest.Agent) string {
 	host, err := os.Hostname()
 	noError(t, err)
 	return host + ":" + c.Home()
@@ -29,7 +29,7 @@ func (m *managed) killNodes() {
 	}
 }
 
-// recoverNode replaces the only node, which was killed, and gives the copies a new token.
+// recoverNode replaces the only node, which was killed, and gives the agents a new token.
 func (m *managed) recoverNode() {
 	n := m.nodes[0]
 	noError(m.t, os.RemoveAll(n.Data()))
@@ -45,8 +45,8 @@ func (m *managed) cutStore() (restore func()) {
 	return func() { noError(m.t, os.Rename(m.store+".away", m.store)) }
 }
 
-// awaitOnly waits until a recovery lacks the report of one copy alone, and requires that no server continues.
-func (m *managed) awaitOnly(c *primarytest.Copy) {
+// awaitOnly waits until a recovery lacks the report of one agent alone, and requires that no server continues.
+func (m *managed) awaitOnly(c *primarytest.Agent) {
 	m.t.Helper()
 	name := nameOf(m.t, c)
 	view := m.awaitView("the nodes wait for "+name, func(v *pb.PrimaryView) bool { return slices.Equal(v.Awaited, []string{name}) })
@@ -56,8 +56,8 @@ func (m *managed) awaitOnly(c *primarytest.Copy) {
 	wantText(m.t, diagnosed(m.t, m.node(), "failover", "wait for "+name).Cure, "history resume")
 }
 
-// wantContinued requires that a copy runs the primary in a directory, and that the nodes have all its commits for a successor.
-func (m *managed) wantContinued(c *primarytest.Copy, directory string) {
+// wantContinued requires that an agent runs the primary in a directory, and that the nodes have all its commits for a successor.
+func (m *managed) wantContinued(c *primarytest.Agent, directory string) {
 	m.t.Helper()
 	if got := m.awaitHolder(c); got != directory {
 		m.t.Errorf("the primary continues in the directory %s, want %s", got, directory)
@@ -97,8 +97,8 @@ func TestRecoveryFindsPausedSuccessor_Slow(t *testing.T) {
 }
 
 // failOverWithoutStore moves the primary under load, and kills the node before the object store learns of that. It returns
-// the successor's directory, whose copy it has stopped, and the number of commits before the move.
-func (m *managed) failOverWithoutStore(earlier, later *primarytest.Copy) (directory string, commitsBefore int) {
+// the successor's directory, whose agent it has stopped, and the number of commits before the move.
+func (m *managed) failOverWithoutStore(earlier, later *primarytest.Agent) (directory string, commitsBefore int) {
 	restoreStore := m.cutStore()
 	stopLoad := m.startLoad()
 	m.wantCommits()

@@ -75,8 +75,8 @@ func TestPrimaryKeepsItsQuorum_Slow(t *testing.T) {
 
 	m.nodes[2].Kill9()
 	m.wantCommits()
-	directory := m.awaitHolder(m.copies[0])
-	m.killProcess(m.copies[0], "mount --overlay")
+	directory := m.awaitHolder(m.agents[0])
+	m.killProcess(m.agents[0], "mount --overlay")
 	m.awaitOtherDirectory(directory)
 	m.wantCommits()
 }
@@ -181,7 +181,7 @@ func TestPrimaryIsHandedOverAndLeft_Slow(t *testing.T) {
 	m := newManaged(t, 1)
 	s := newSuccessionOf(t, smallPrimaryConfig(t, nil), m.nodes...)
 	m.node().Must(t, "backup", "now")
-	c := m.newCopy()
+	c := m.newAgent()
 	m.startSpare(c, c.CreateArgs()...)
 	m.awaitLog(c, "did not start")
 	noError(t, s.primary.Restart(t.Context()))
@@ -244,9 +244,9 @@ func TestPrimaryWithWrongSettings_Slow(t *testing.T) {
 func TestCreationOnNewNodes_Slow(t *testing.T) {
 	t.Parallel()
 	m := newManaged(t, 3)
-	spare, creator := m.newCopy(), m.newCopy()
+	spare, creator := m.newAgent(), m.newCopy()
 	noError(t, spare.Start())
-	m.awaitLog(spare, "a copy with --create")
+	m.awaitLog(spare, "an agent with --create")
 	m.createOn(creator)
 
 	log := creator.Log()
@@ -304,9 +304,9 @@ func TestCreationIsGuarded_Slow(t *testing.T) {
 	m := newManaged(t, 1)
 	m.nodes[0] = m.nodes[0].Source("shop")
 	m.makeToken()
-	interrupted, c := m.newCopy(), m.newCopy()
+	interrupted, c := m.newAgent(), m.newCopy()
 	noError(t, c.Start())
-	m.awaitLog(c, "a copy with --create")
+	m.awaitLog(c, "an agent with --create")
 	noError(t, c.Stop())
 
 	noError(t, interrupted.Start(interrupted.CreateArgs()...))
@@ -326,7 +326,7 @@ func TestCreationIsGuarded_Slow(t *testing.T) {
 		t.Errorf("exit code %d with the directories %v", code, c.Directories())
 	}
 
-	foreign := m.newCopy()
+	foreign := m.newAgent()
 	noError(t, os.MkdirAll(filepath.Join(foreign.Home(), "base"), 0o700))
 	noError(t, foreign.Start(foreign.CreateArgs()...))
 	if code := foreign.ExitCode(); code != 1 || !strings.Contains(foreign.Log(), "neither empty") {
@@ -366,13 +366,13 @@ func TestUnfitCopiesDoNotKeepThePrimary_Slow(t *testing.T) {
 	t.Parallel()
 	m := newManaged(t, 1)
 	holder := m.create()
-	unfit := m.newCopy()
+	unfit := m.newAgent()
 	unfit.Options = []string{"-c", "shared_preload_libraries=missing"}
 	noError(t, unfit.Start())
 	wantText(t, diagnosed(t, m.node(), "failover", "could not take over").Cause, "shared_preload_libraries lists missing")
 
 	// This one passes the check of its machine, but its server cannot start.
-	failing := m.newCopy()
+	failing := m.newAgent()
 	failing.Options = []string{"-c", "max_connections=1"}
 	m.startSpare(failing)
 	noError(t, holder.Stop())

@@ -30,7 +30,7 @@ func newReleasedManaged(t *testing.T, release string, nodes int) *managed {
 	m.nodes = cluster.Nodes
 	m.useMajor(15)
 	m.makeToken()
-	c := m.newCopy()
+	c := m.newAgent()
 	c.Binary = release
 	m.createOn(c)
 	return m
@@ -55,7 +55,7 @@ func (m *managed) wantUpgraded() {
 // testRollingManaged follows the guide under load: the nodes, the spare, and then the primary.
 func testRollingManaged(t *testing.T, release string) {
 	m := newReleasedManaged(t, release, 3)
-	holder, spare := m.copies[0], m.newCopy()
+	holder, spare := m.agents[0], m.newAgent()
 	m.must("alter system set wal_level = logical")
 	noError(t, holder.Stop())
 	noError(t, holder.Start())
@@ -101,7 +101,7 @@ func testRollingManaged(t *testing.T, release string) {
 // testReleasedManaged upgrades a single machine whose server was shut down cleanly, before or after the upgrade of its node.
 func testReleasedManaged(t *testing.T, release string, stopsFirst bool) {
 	m := newReleasedManaged(t, release, 1)
-	c := m.copies[0]
+	c := m.agents[0]
 	directory := m.awaitHolder(c)
 	m.must(createPhysicalSlot, "alter system set work_mem = '7MB'")
 	m.startLoad()

@@ -1,4 +1,4 @@
-// Package primarytest runs copies of "everpage primary" for tests and benchmarks.
+// Package primarytest runs agents of "everpage primary" for tests and benchmarks.
 package primarytest
 
 import (
@@ -13,13 +13,13 @@ import (
 	"everpage/pageapi/fusefs"
 )
 
-// Password is that of the role postgres in a database that a copy creates.
+// Password is that of the role postgres in a database that an agent creates.
 const Password = "it's \\ secret"
 
-// Config describes a copy.
+// Config describes an agent.
 type Config struct {
 	Binary  string
-	Dir     string   // gets the copy's directory, its log, and its other files; all accounts must be able to enter it
+	Dir     string   // gets the agent's directory, its log, and its other files; all accounts must be able to enter it
 	Address string   // of its server
 	Args    []string // more arguments, before those for postgres
 	Options []string // of postgres
@@ -28,36 +28,36 @@ type Config struct {
 	Wrapper []string // is put before the binary, and must exec it
 }
 
-// Copy is a copy that can be started several times.
-type Copy struct {
+// Agent is an agent that can be started several times.
+type Agent struct {
 	Config
 	Process
 }
 
-// New does not start the copy.
-func New(c Config) (*Copy, error) {
+// New does not start the agent.
+func New(c Config) (*Agent, error) {
 	if err := os.MkdirAll(c.Dir, 0o755); err != nil {
 		return nil, err
 	}
-	return &Copy{Config: c}, os.WriteFile(filepath.Join(c.Dir, "password"), []byte(Password+"\n"), 0o600)
+	return &Agent{Config: c}, os.WriteFile(filepath.Join(c.Dir, "password"), []byte(Password+"\n"), 0o600)
 }
 
 // Home returns the argument DIR of the command.
-func (c *Copy) Home() string { return filepath.Join(c.Dir, "db") }
+func (c *Agent) Home() string { return filepath.Join(c.Dir, "db") }
 
-// CreateArgs returns the arguments that let the copy create the database.
-func (c *Copy) CreateArgs() []string {
+// CreateArgs returns the arguments that let the agent create the database.
+func (c *Agent) CreateArgs() []string {
 	return []string{"--create", "--password-file", filepath.Join(c.Dir, "password")}
 }
 
 // Start starts the command, with some more arguments.
-func (c *Copy) Start(args ...string) error {
+func (c *Agent) Start(args ...string) error {
 	line := slices.Concat(c.Wrapper, []string{c.Binary, "primary", c.Home(), "--advertise", c.Address}, c.Args, args, []string{"--", "-k", c.Sockets}, c.Options)
 	return c.Run(cmp.Or(c.LogFile, filepath.Join(c.Dir, "log")), line...)
 }
 
 // KillMachine kills the command and all its descendants at once, and removes their mounts and sockets.
-func (c *Copy) KillMachine() error {
+func (c *Agent) KillMachine() error {
 	c.Kill()
 	var errs []error
 	for _, dir := range c.Directories() {
@@ -73,7 +73,7 @@ func (c *Copy) KillMachine() error {
 }
 
 // Directories lists the data directories.
-func (c *Copy) Directories() (dirs []string) {
+func (c *Agent) Directories() (dirs []string) {
 	overlays, _ := filepath.Glob(filepath.Join(c.Home(), "data-*.everpage")) // the pattern is valid
 	for _, overlay := range overlays {
 		dirs = append(dirs, strings.TrimSuffix(overlay, ".everpage"))
@@ -81,10 +81,10 @@ func (c *Copy) Directories() (dirs []string) {
 	return dirs
 }
 
-// URL returns that of the database on some copies.
-func URL(copies ...*Copy) string {
+// URL returns that of the database on some agents.
+func URL(agents ...*Agent) string {
 	var hosts []string
-	for _, c := range copies {
+	for _, c := range agents {
 		hosts = append(hosts, c.Address)
 	}
 	u := url.URL{Scheme: "postgresql", User: url.UserPassword("postgres", Password), Host: strings.Join(hosts, ","), Path: "/postgres"}

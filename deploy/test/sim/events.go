@@ -2,7 +2,7 @@ package sim
 
 // This file lists the events of scripts. NODES is a comma-separated list of node1 to node7, leader, follower and all, or
 // member for one that is in the quorum of "everpage primary".
-// COPIES is one of copy1 and so on, holder, spares and copies. HOSTS may have both kinds, primary and client.
+// AGENTS is one of agent1 and so on, holder, spares and agents. HOSTS may have both kinds, primary and client.
 // An event that concerns a source takes source=NAME.
 //
 // An event that does not apply, such as stopping a stopped node, does nothing. Lines can therefore be deleted from a
@@ -49,17 +49,17 @@ var faults = map[string]func(*world, *arguments){
 
 	"return-old-primary": (*world).returnOldPrimary, // [promoted]: the one that the last successor has replaced
 
-	"stop-copy":    eachCopy((*copyHost).terminate),   // COPIES: SIGTERM
-	"kill-copy":    eachCopy((*copyHost).kill),        // COPIES: kill -9, with the server
-	"crash-copy":   eachCopy((*copyHost).crash),       // COPIES: like kill-copy, but the machine falls silent
-	"lose-copy":    eachCopy((*copyHost).loseDisk),    // COPIES: crash-copy, and lose the directories
-	"crash-server": eachCopy((*copyHost).crashServer), // COPIES
-	"freeze":       eachCopy((*copyHost).freeze),      // COPIES
-	"drift":        (*world).drift,                    // COPIES by=PERCENT: a slow clock, which pauses the server late
+	"stop-agent":   eachAgent((*agentHost).terminate),   // AGENTS: SIGTERM
+	"kill-agent":   eachAgent((*agentHost).kill),        // AGENTS: kill -9, with the server
+	"crash-agent":  eachAgent((*agentHost).crash),       // AGENTS: like kill-agent, but the machine falls silent
+	"lose-agent":   eachAgent((*agentHost).loseDisk),    // AGENTS: crash-agent, and lose the directories
+	"crash-server": eachAgent((*agentHost).crashServer), // AGENTS
+	"freeze":       eachAgent((*agentHost).freeze),      // AGENTS
+	"drift":        (*world).drift,                      // AGENTS by=PERCENT: a slow clock, which pauses the server late
 
 	// A STEP is one of check, write, start, deliver, retire and remove.
-	"hang": (*world).hangPart, // COPIES server|mount|disk|STEP [killable]: a killable disk lets killed processes exit
-	"slow": (*world).slowStep, // COPIES STEP by=DURATION
+	"hang": (*world).hangPart, // AGENTS server|mount|disk|STEP [killable]: a killable disk lets killed processes exit
+	"slow": (*world).slowStep, // AGENTS STEP by=DURATION
 
 	"drop-slot-of": (*world).dropSlotOf,               // NODE
 	"readdress":    eachMachine((*machine).readdress), // NODES that are stopped
@@ -90,8 +90,8 @@ var steps = map[string]func(*world, *arguments){
 	"checkpoint":    (*world).checkpoint,  // the primary removes the WAL that no slot holds, as it does every 5 minutes
 	"synchronous":   (*world).synchronous, // QUORUM NAMES
 
-	"manage":       (*world).manage, // [copies=2]: hand the primary over to "everpage primary"
-	"mend-copies":  func(_ *world, a *arguments) { a.managed().restart() },
+	"manage":       (*world).manage, // [agents=2]: hand the primary over to "everpage primary"
+	"mend-agents":  func(_ *world, a *arguments) { a.managed().restart() },
 	"await-commit": (*world).awaitCommit, // DURATION
 	"await-spares": (*world).awaitSpares,
 	"protect":      (*world).protect, // the holder's server must neither end nor be fenced, until unprotect
@@ -166,7 +166,7 @@ var commands = map[string]func(*world, *arguments) error{
 	"start-successor": (*world).startSuccessor, // NAME [address=new|same|both]: and attach it, unless the address is the same
 	"give-back":       (*world).giveBack,       // NAME [via=NODES] [background]
 
-	"fail-over": (*world).orderFailover,   // [force] [target] [to=COPY|spare]: the target is the same commit as keep
+	"fail-over": (*world).orderFailover,   // [force] [target] [to=AGENT|spare]: the target is the same commit as keep
 	"suspend":   (*world).suspendFailover, // [undo]
 	"resume":    (*world).confirmRecovery, // without the machines that have not reported to recovered nodes
 
@@ -217,7 +217,7 @@ var queries = map[string]func(*world, *arguments) []string{
 	"feeders":        (*world).printFeeders, // [NODES]: the feeders of these, or else a count of all
 	"ack-delay":      (*world).printDelay,
 	"take-overs":     (*world).printTakeOvers,
-	"copies":         (*world).printCopies,
+	"agents":         (*world).printAgents,
 	"holder":         (*world).printHolder,
 	"refusal":        (*world).printRefusal,
 	"quorum":         (*world).printQuorum,

@@ -29,7 +29,7 @@ type generator struct {
 	rushes     int      // that may still be drawn; each uses up much of the primary's recording
 	points     int
 	takeOvers  int
-	copies     int      // of "everpage primary"
+	agents     int      // of "everpage primary"
 	fewDirect  bool     // fewer than three nodes stream from a primary
 	planned    []string // the next steps of take-overs
 }
@@ -174,17 +174,17 @@ func (g *generator) round() {
 	if g.hasStore {
 		kinds = append(kinds, g.rsync, g.loseAllDisks)
 	}
-	if g.hasStore && g.copies == 0 { // nodes that have all forgotten commits cannot judge an unattended take-over
+	if g.hasStore && g.agents == 0 { // nodes that have all forgotten commits cannot judge an unattended take-over
 		kinds = append(kinds, g.setAllDisksBack)
 	}
-	if g.copies > 0 {
+	if g.agents > 0 {
 		kinds = append(kinds, g.minority, g.minority, g.loseAllDisks, g.missFailovers, g.missFailovers)
 		kinds = append(kinds, g.sickHolder, g.sickHolder, g.sickHolder, g.healthyHolder, g.healthyHolder, g.healthyHolder)
 	}
-	if g.copies > 0 && g.nodes >= 3 && !g.fewDirect {
+	if g.agents > 0 && g.nodes >= 3 && !g.fewDirect {
 		kinds = append(kinds, g.damageSpool, g.damageSpool, g.damageSpool)
 	}
-	if g.copies > 0 && g.nodes >= 5 && !g.fewDirect {
+	if g.agents > 0 && g.nodes >= 5 && !g.fewDirect {
 		kinds = append(kinds, g.loseTwoMembers, g.loseTwoMembers, g.loseTwoMembers)
 	}
 	if g.hasStore && !g.trims {
@@ -279,8 +279,8 @@ func (g *generator) turmoil() {
 	if g.hasStore {
 		kinds = append(kinds, g.storeFault, g.storeStep, g.copyStore)
 	}
-	if g.copies > 0 {
-		kinds = append(kinds, g.copyFault, g.copyFault)
+	if g.agents > 0 {
+		kinds = append(kinds, g.agentFault, g.agentFault)
 	}
 	takeOverAt := choose(g, 0, g.IntN(4), g.IntN(8), g.IntN(20)) // mostly early, since a broken cluster only refuses
 	for step := range 5 + g.IntN(8) {
@@ -347,7 +347,7 @@ func (g *generator) primaryFault() {
 	source := g.source()
 	switch kind := g.IntN(8); {
 	case g.isManaged(source):
-		g.copyFault()
+		g.agentFault()
 	case kind == 0:
 		g.add("drop-slots%s%s", choose(g, "", " invalidate"), source)
 	case kind == 1:

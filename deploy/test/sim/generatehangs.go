@@ -53,7 +53,7 @@ func (g *generator) sicken() int {
 		afterStep  = 85 // the limit of a step, the period of the lock, and a take-over
 	)
 	kinds := 2
-	if g.copies > 1 {
+	if g.agents > 1 {
 		kinds = 7
 	}
 	switch g.IntN(kinds) {
@@ -67,18 +67,18 @@ func (g *generator) sicken() int {
 		g.add("hang holder %s", choose(g, "disk", "disk killable"))
 	case 4:
 		g.add("hang holder %s", choose(g, "deliver", "retire", "disk killable"))
-		g.add("%s", choose(g, "crash-server holder", "stop-copy holder", "try fail-over to=spare"))
+		g.add("%s", choose(g, "crash-server holder", "stop-agent holder", "try fail-over to=spare"))
 		g.add("wait 2s")
 		return afterStep
 	case 5:
 		g.add("hang spares %s", choose(g, "write", "start"))
 		g.add("try fail-over to=spare")
 		g.add("wait 2s")
-		return afterStep * (g.copies - 1)
+		return afterStep * (g.agents - 1)
 	default:
 		g.add("hang spares %s", choose(g, "write", "start", "disk"))
 		g.add("hang holder %s", choose(g, "server", "mount"))
-		return afterProbe + afterStep*(g.copies-1)
+		return afterProbe + afterStep*(g.agents-1)
 	}
 	return afterProbe
 }

@@ -25,7 +25,7 @@ func (g *generator) synchronous(source string) {
 func (g *generator) beginTakeOver() {
 	source := g.source()
 	if g.isManaged(source) {
-		g.copyFault()
+		g.agentFault()
 		return
 	}
 	if g.oneIn(2) {

@@ -119,7 +119,7 @@ func (w *world) slowStep(a *arguments) {
 	}
 }
 
-func (h *copyHost) endHangs() {
+func (h *agentHost) endHangs() {
 	h.disk.end()
 	for s := range stepCount {
 		h.steps[s].end()
@@ -132,7 +132,7 @@ func (h *copyHost) endHangs() {
 }
 
 // begin waits until a step can be done. As in a system call, only the end of the process interrupts that.
-func (p *copyProcess) begin(s step) error {
+func (p *agentProcess) begin(s step) error {
 	if delay := time.Duration(p.delays[s].Load()); delay > 0 {
 		select {
 		case <-time.After(delay):
@@ -145,7 +145,7 @@ func (p *copyProcess) begin(s step) error {
 	return p.useDisk()
 }
 
-func (p *copyProcess) useDisk() error {
+func (p *agentProcess) useDisk() error {
 	if err := p.disk.wait(p.life); err != nil {
 		return err
 	}
@@ -154,13 +154,13 @@ func (p *copyProcess) useDisk() error {
 
 // isServed reports whether a new client could have made a commit. The sessions of a hung postmaster go on committing.
 func (m *managed) isServed(c *simpg.Commit) bool {
-	return slices.ContainsFunc(m.hosts, func(h *copyHost) bool {
+	return slices.ContainsFunc(m.hosts, func(h *agentHost) bool {
 		server := h.runningServer()
 		return server != nil && server.directory.timeline == c.Timeline && !server.postmaster.isOn()
 	})
 }
 
-// awaitSpares waits until all copies but the holder are ready.
+// awaitSpares waits until all agents but the holder are ready.
 func (w *world) awaitSpares(a *arguments) {
 	m := a.managed()
 	w.await("ready spares", 3*time.Minute, func() error {
@@ -168,7 +168,7 @@ func (w *world) awaitSpares(a *arguments) {
 		if err != nil {
 			return err
 		}
-		hasProblem := func(spare *pb.PrimaryCopy) bool { return spare.Problem != "" }
+		hasProblem := func(spare *pb.PrimaryAgent) bool { return spare.Problem != "" }
 		if len(view.Spares) < len(m.hosts)-1 || slices.ContainsFunc(view.Spares, hasProblem) {
 			return fmt.Errorf("some are not: %v", view)
 		}
@@ -189,14 +189,14 @@ func (w *world) protect(a *arguments) {
 func (w *world) unprotect(a *arguments) { a.managed().protected.Store(nil) }
 
 // checkMayEnd precedes the end of a server. It may run in any goroutine.
-func (m *managed) checkMayEnd(s *copyServer) {
+func (m *managed) checkMayEnd(s *agentServer) {
 	if m.protected.Load() == s {
 		m.source.w.failf("the protected server of %s has ended", s.process.name)
 	}
 }
 
 // checkMayFence follows the fence of a take-over. It may run in any goroutine.
-func (m *managed) checkMayFence(by *copyHost) {
+func (m *managed) checkMayFence(by *agentHost) {
 	if s := m.protected.Load(); s != nil {
 		m.source.w.failf("%s has fenced the protected server of %s", by.name, s.process.name)
 	}
@@ -211,7 +211,7 @@ func (w *world) suspendFailover(a *arguments) error {
 	})
 }
 
-// printHolder prints the copy whose server runs.
+// printHolder prints the agent whose server runs.
 func (w *world) printHolder(a *arguments) (lines []string) {
 	for _, h := range a.managed().hostsNamed("holder") {
 		lines = append(lines, "holder: "+h.name)
@@ -221,7 +221,7 @@ func (w *world) printHolder(a *arguments) (lines []string) {
 
 var errNoSpare = errors.New("there is no spare")
 
-// successorNamed takes the name of a copy, or spare for the first of those.
+// successorNamed takes the name of an agent, or spare for the first of those.
 func (m *managed) successorNamed(name string) (string, error) {
 	if name != "spare" {
 		return name, nil

@@ -21,12 +21,12 @@ import (
 	"everpage/wal/pg"
 )
 
-// managed has the copies of a source. Only the script's goroutine uses the fields before mu.
+// managed has the agents of a source. Only the script's goroutine uses the fields before mu.
 type managed struct {
 	source    *source
-	hosts     []*copyHost
+	hosts     []*agentHost
 	processes sync.WaitGroup
-	protected atomic.Pointer[copyServer] // see protect; any goroutine may use it
+	protected atomic.Pointer[agentServer] // see protect; any goroutine may use it
 
 	// mayBeRefused is true if commits or pages may have been only on the holder, since the cluster last healed.
 	mayBeRefused bool
@@ -43,13 +43,13 @@ type managed struct {
 	forced      []string     // the IDs of the script's orders that accept the loss of commits
 }
 
-// manage starts copies, and hands the primary over to them.
+// manage starts agents, and hands the primary over to them.
 func (w *world) manage(a *arguments) {
 	s := a.source()
 	m := &managed{source: s, handedOver: s.primary().Timeline(), undelivered: map[*simpg.Commit]bool{}, lost: map[*simpg.Commit]bool{}}
-	for i := range a.number(a.option("copies", "2")) {
+	for i := range a.number(a.option("agents", "2")) {
 		ip := fmt.Sprintf("127.79.%d.%d", slices.Index(w.sources, s)+1, i+1)
-		m.hosts = append(m.hosts, &copyHost{managed: m, name: fmt.Sprint("copy", i+1), ip: ip})
+		m.hosts = append(m.hosts, &agentHost{managed: m, name: fmt.Sprint("agent", i+1), ip: ip})
 	}
 	s.managed = m
 	m.restart()
@@ -75,12 +75,12 @@ func (a *arguments) managed() *managed {
 	return m
 }
 
-// hostsNamed takes copy1 and so on, holder, spares, or copies for all.
-func (m *managed) hostsNamed(name string) []*copyHost {
-	isHolder := func(h *copyHost) bool { return h.runningServer() != nil }
-	return slices.DeleteFunc(slices.Clone(m.hosts), func(h *copyHost) bool {
+// hostsNamed takes agent1 and so on, holder, spares, or agents for all.
+func (m *managed) hostsNamed(name string) []*agentHost {
+	isHolder := func(h *agentHost) bool { return h.runningServer() != nil }
+	return slices.DeleteFunc(slices.Clone(m.hosts), func(h *agentHost) bool {
 		switch name {
-		case "copies":
+		case "agents":
 			return false
 		case "holder":
 			return !isHolder(h)
@@ -91,11 +91,11 @@ func (m *managed) hostsNamed(name string) []*copyHost {
 	})
 }
 
-func isCopyName(name string) bool {
+func isAgentName(name string) bool {
 	return name == "holder" || name == "spares" || strings.HasPrefix(name, "cop")
 }
 
-func eachCopy(action func(*copyHost)) func(*world, *arguments) {
+func eachAgent(action func(*agentHost)) func(*world, *arguments) {
 	return func(_ *world, a *arguments) {
 		m := a.managed()
 		for _, h := range m.hostsNamed(a.next()) {
@@ -106,10 +106,10 @@ func eachCopy(action func(*copyHost)) func(*world, *arguments) {
 
 func (w *world) drift(a *arguments) {
 	percent := a.number(a.option("by", "10"))
-	eachCopy(func(h *copyHost) { h.slowBy.Store(int64(percent)) })(w, a)
+	eachAgent(func(h *agentHost) { h.slowBy.Store(int64(percent)) })(w, a)
 }
 
-// restart mends the machines, and starts the copies that do not run.
+// restart mends the machines, and starts the agents that do not run.
 func (m *managed) restart() {
 	for _, h := range m.hosts {
 		h.slowBy.Store(0)
@@ -213,7 +213,7 @@ func (m *managed) settle() error {
 	}
 	i := slices.IndexFunc(m.allDirectories(), func(d *directory) bool { return d.id == view.Followed })
 	if view.Holder == nil || view.Order != nil || i < 0 {
-		return fmt.Errorf("no copy runs the primary: %v", view)
+		return fmt.Errorf("no agent runs the primary: %v", view)
 	}
 	followed := m.allDirectories()[i]
 	followed.successor.followed.Store(true)
@@ -222,7 +222,7 @@ func (m *managed) settle() error {
 	return nil
 }
 
-// restartForgotten follows the advice of doctor for a copy that has reported only after a recovery had ended without it.
+// restartForgotten follows the advice of doctor for an agent that has reported only after a recovery had ended without it.
 func (m *managed) restartForgotten(view *pb.PrimaryView) error {
 	for _, spare := range view.Spares {
 		if spare.Forgotten {
@@ -378,15 +378,15 @@ func (m *managed) checkRemoval(d *directory) {
 	}
 }
 
-// printRefusal prints why no copy may take over.
+// printRefusal prints why no agent may take over.
 func (w *world) printRefusal(a *arguments) []string {
 	view, err := a.managed().view()
 	w.must(err)
 	return []string{fmt.Sprintf("has a holder: %t; refusal: %s", view.Holder != nil, cmp.Or(withoutVariables(view.Refusal), "none"))}
 }
 
-// printCopies prints who holds the lock, and how many take-overs the nodes have followed.
-func (w *world) printCopies(a *arguments) []string {
+// printAgents prints who holds the lock, and how many take-overs the nodes have followed.
+func (w *world) printAgents(a *arguments) []string {
 	m := a.managed()
 	view, err := m.view()
 	w.must(err)

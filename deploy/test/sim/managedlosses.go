@@ -30,7 +30,7 @@ func (m *managed) noteRecovery() {
 	m.excuseUndeliverable()
 }
 
-// machinesInRoot returns the names of the copies for which recovered nodes wait.
+// machinesInRoot returns the names of the agents for which recovered nodes wait.
 func (m *managed) machinesInRoot() []string {
 	w := m.source.w
 	root, err := backup.ReadRoot(w.ctx, w.bucket.objects)

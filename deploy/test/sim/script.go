@@ -150,14 +150,14 @@ func (a *arguments) machine() *machine {
 	return list[0]
 }
 
-// hosts is like machines, but also accepts "primary", "client" and copies. It returns IP addresses.
+// hosts is like machines, but also accepts "primary", "client" and agents. It returns IP addresses.
 func (a *arguments) hosts() []string {
 	var ips []string
 	for name := range strings.SplitSeq(a.next(), ",") {
 		switch {
 		case name == "client":
 			ips = append(ips, clientIP)
-		case isCopyName(name):
+		case isAgentName(name):
 			for _, h := range a.managed().hostsNamed(name) {
 				ips = append(ips, h.ip)
 			}

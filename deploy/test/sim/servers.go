@@ -92,7 +92,7 @@ func (s *source) start(p *server) {
 }
 
 func (s *source) stopOtherServers() {
-	if s.managed != nil { // their copies must do that
+	if s.managed != nil { // their agents must do that
 		return
 	}
 	for _, p := range s.servers.all() {

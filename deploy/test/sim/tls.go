@@ -77,7 +77,7 @@ func (w *world) makeToken() {
 			return os.WriteFile(w.settings.TokenFile, []byte(response.Token), 0o600)
 		})
 	})
-	w.copyCertificate.Store(w.dialer(w.machines).Own())
+	w.agentCertificate.Store(w.dialer(w.machines).Own())
 }
 
 // rotate replaces the keys, or else the authority. The old one is trusted for the rest of the script.

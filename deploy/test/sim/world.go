@@ -52,8 +52,8 @@ type world struct {
 	branches     map[string]*branch
 	certificates map[string]*pki.Credentials // those that the script has issued, by name
 
-	isInsecure      bool                            // the nodes use no TLS
-	copyCertificate atomic.Pointer[pki.Credentials] // of "everpage primary"
+	isInsecure       bool                            // the nodes use no TLS
+	agentCertificate atomic.Pointer[pki.Credentials] // of "everpage primary"
 
 	allSetBack atomic.Bool // all disks were set back since the cluster last healed
 

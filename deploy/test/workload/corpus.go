@@ -28,11 +28,6 @@ type Files struct {
 
 const manifest = "corpus.json"
 
-// Corpus is Make with a small run.
-func Corpus(ctx context.Context, dir string, major int, settings map[string]string, which Which, seed int64) (*Files, error) {
-	return Make(ctx, dir, major, settings, which, Options{Seed: seed})
-}
-
 // Make runs a workload on a new server of a major with pgtest.OracleSettings and settings, and leaves dir/base, dir/wal
 // and dir/final. dir must be empty or absent. Tablespaces of a data directory lie in DATADIR.tablespaces/OID, and its
 // pg_tblspc links there; the empty directories in dir/workload are what the WAL names.

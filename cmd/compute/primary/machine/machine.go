@@ -1,6 +1,6 @@
 // Package machine has the directories and the servers of "everpage primary" on this machine. All of it is below one directory:
 //
-//	everpage-primary   marks it as ours, and is locked by the running copy
+//	everpage-primary   marks it as ours, and is locked by the running agent
 //	held               exists once a directory that the nodes have followed was deleted
 //	data               a link to the last data directory
 //	data-ID            a mounted data directory, with data-ID.everpage, data-ID.wal, data-ID.tablespaces and the mountserver.SideFiles
@@ -90,7 +90,7 @@ type Machine struct {
 	mu sync.Mutex // serializes unmounting and the removal of directories
 }
 
-// Open takes possession of a directory that is empty, absent or ours, and ends the servers that a killed copy has left there.
+// Open takes possession of a directory that is empty, absent or ours, and ends the servers that a killed agent has left there.
 func Open(ctx context.Context, c Config) (*Machine, error) {
 	m := &Machine{Config: c}
 	m.mounts = &clone.ChildMounts{Home: clone.Home(m.path(homeDir)), Program: c.Program, Log: c.Log}

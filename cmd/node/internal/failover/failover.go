@@ -2,9 +2,9 @@
 // because the decisions are in Raft. docs/internals/take-over.md and primary-lock.md have the protocols.
 //
 //	lock.go        the primary lock, and the seed of a new database
-//	view.go        what a copy is told
+//	view.go        what an agent is told
 //	takeover.go    the fence, and the take-over of "everpage restore"
-//	unattended.go  the take-over of a copy, and orders
+//	unattended.go  the take-over of an agent, and orders
 //	sender.go      which directory may send WAL
 //	quorum.go      the members of the quorum
 //	recovery.go    finding the latest directory after a recovery

@@ -76,16 +76,16 @@ func (w *lockWatch) expired(s *cluster.State) uint64 {
 	return lock.Renewed
 }
 
-// Claim is a command.Claim as a copy makes it.
+// Claim is a command.Claim as an agent makes it.
 type Claim struct {
-	command.PrimaryCopy
+	command.PrimaryAgent
 	Tenure   string
 	Period   time.Duration
-	SendsWAL bool // see Copy
+	SendsWAL bool // see Agent
 }
 
 func (c *Coordinator) withExpiry(s *cluster.State, claim Claim) command.Claim {
-	return command.Claim{PrimaryCopy: claim.PrimaryCopy, Tenure: claim.Tenure, Period: claim.Period, Expired: c.lock.expired(s)}
+	return command.Claim{PrimaryAgent: claim.PrimaryAgent, Tenure: claim.Tenure, Period: claim.Period, Expired: c.lock.expired(s)}
 }
 
 func (c *Coordinator) hasHolder(s *cluster.State) bool {

@@ -15,8 +15,8 @@ import (
 
 // This file drives a command.Recovery; package fsm has its rules.
 
-// reportMachine tells a recovery which directories a copy has.
-func (c *Coordinator) reportMachine(ctx context.Context, who Copy) error {
+// reportMachine tells a recovery which directories an agent has.
+func (c *Coordinator) reportMachine(ctx context.Context, who Agent) error {
 	s := c.cluster.State()
 	r := s.Primary.Recovery
 	if r == nil || who.Role == Leaving || who.Name == "" {
@@ -95,12 +95,12 @@ func (c *Coordinator) ConfirmRecovery(ctx context.Context) error {
 	return err
 }
 
-// forgottenServer is the problem of a copy that has reported only after a recovery had ended without it. Its server reads pages
+// forgottenServer is the problem of an agent that has reported only after a recovery had ended without it. Its server reads pages
 // of a lineage that no longer exists, so the nodes never confirm its lock.
 const forgottenServer = "its server is paused, and the nodes have no record of its take-over"
 
-// runsForgottenServer reports whether a copy runs a server although the nodes know none of its directories.
-func (c *Coordinator) runsForgottenServer(ctx context.Context, who Copy) (bool, error) {
+// runsForgottenServer reports whether an agent runs a server although the nodes know none of its directories.
+func (c *Coordinator) runsForgottenServer(ctx context.Context, who Agent) (bool, error) {
 	isForgotten := func() bool {
 		s := c.cluster.State()
 		isKnown := func(d Directory) bool { return fsm.StandingOf(s, d.ID) != fsm.DirectoryUnknown }

@@ -82,7 +82,7 @@ func (c *Coordinator) endLeases(ctx context.Context, isUnused func(*cluster.Stat
 	return err
 }
 
-// releaseDirectories lets the copies delete their replaced directories, once a recovery from the object store would reach main.
+// releaseDirectories lets the agents delete their replaced directories, once a recovery from the object store would reach main.
 // Other duties report a store that is down.
 func (c *Coordinator) releaseDirectories(ctx context.Context) error {
 	s := c.cluster.State()

@@ -12,7 +12,7 @@ import (
 	"everpage/cmd/node/internal/follow"
 )
 
-// This file has an administrator's choice of which copy may take over. No commit depends on it, so Raft does not check it again.
+// This file has an administrator's choice of which agent may take over. No commit depends on it, so Raft does not check it again.
 
 func currentSpares(s *cluster.State) []command.Spare {
 	isGone := func(x command.Spare) bool { return time.Since(time.UnixMicro(x.ReportedUS)) >= spareLife }
@@ -28,7 +28,7 @@ var errSuspended = errors.New(`failover is suspended; to allow it again, run "ev
 // isSuspended is false while an order is carried out, since the administrator wants that take-over.
 func isSuspended(s *cluster.State) bool { return s.Primary.Suspended && s.Primary.Order.ID == "" }
 
-// checkChosen fails unless a copy may take over. The successor that an order names has that right only while it is ready, so that
+// checkChosen fails unless an agent may take over. The successor that an order names has that right only while it is ready, so that
 // the database does not stay down for it.
 func checkChosen(s *cluster.State, name string) error {
 	p := s.Primary

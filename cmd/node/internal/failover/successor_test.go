@@ -12,8 +12,8 @@ import (
 // withSpares returns a state whose primary is on the machine a.
 func withSpares() *cluster.State {
 	spare := func(name, address, problem string, age time.Duration) command.Spare {
-		who := command.PrimaryCopy{Name: name, Address: address}
-		return command.Spare{PrimaryCopy: who, Problem: problem, ReportedUS: time.Now().Add(-age).UnixMicro()}
+		who := command.PrimaryAgent{Name: name, Address: address}
+		return command.Spare{PrimaryAgent: who, Problem: problem, ReportedUS: time.Now().Add(-age).UnixMicro()}
 	}
 	s := new(cluster.State)
 	s.Primary.Server = "a:/db"
@@ -30,24 +30,24 @@ func withSpares() *cluster.State {
 func TestWhoMayTakeOver(t *testing.T) {
 	to := func(name string) command.Order { return command.Order{ID: "1", To: name} }
 	for name, c := range map[string]struct {
-		order         command.Order
-		isSuspended   bool
-		copy, refusal string
+		order          command.Order
+		isSuspended    bool
+		agent, refusal string
 	}{
-		"any spare":                      {copy: "b:/db"},
-		"the named one":                  {order: to("b:/db"), copy: "b:/db"},
-		"no other":                       {order: to("b:/db"), copy: "c:/one", refusal: "ordered to b:/db"},
-		"nor the former holder":          {order: to("b:/db"), copy: "a:/db", refusal: "ordered to b:/db"},
-		"unless the named one is unfit":  {order: to("unfit:/db"), copy: "b:/db"},
-		"or is gone":                     {order: to("gone:/db"), copy: "b:/db"},
-		"no spare during a suspension":   {isSuspended: true, copy: "b:/db", refusal: "suspended"},
-		"but the primary's machine":      {isSuspended: true, copy: "a:/db"},
-		"and a spare that has the order": {isSuspended: true, order: to(""), copy: "b:/db"},
+		"any spare":                      {agent: "b:/db"},
+		"the named one":                  {order: to("b:/db"), agent: "b:/db"},
+		"no other":                       {order: to("b:/db"), agent: "c:/one", refusal: "ordered to b:/db"},
+		"nor the former holder":          {order: to("b:/db"), agent: "a:/db", refusal: "ordered to b:/db"},
+		"unless the named one is unfit":  {order: to("unfit:/db"), agent: "b:/db"},
+		"or is gone":                     {order: to("gone:/db"), agent: "b:/db"},
+		"no spare during a suspension":   {isSuspended: true, agent: "b:/db", refusal: "suspended"},
+		"but the primary's machine":      {isSuspended: true, agent: "a:/db"},
+		"and a spare that has the order": {isSuspended: true, order: to(""), agent: "b:/db"},
 	} {
 		s := withSpares()
 		s.Primary.Order = c.order
 		s.Primary.Suspended = c.isSuspended
-		err := checkChosen(s, c.copy)
+		err := checkChosen(s, c.agent)
 		if (err != nil) != (c.refusal != "") || (err != nil && !strings.Contains(err.Error(), c.refusal)) {
 			t.Errorf("%s: got %v, want %q", name, err, c.refusal)
 		}

@@ -157,7 +157,7 @@ func (c *Coordinator) collectFences(ctx context.Context, req Request, before suc
 	confirmed := false
 	switch {
 	case req.HasTarget || after.PrimaryAnswers || !old.IsMount():
-	case fsm.IsManaged(s) && s.Primary.Shutdown != 0: // a copy cannot resume its server behind the fence
+	case fsm.IsManaged(s) && s.Primary.Shutdown != 0: // an agent cannot resume its server behind the fence
 		old.Mount.Shutdown, confirmed = s.Primary.Shutdown, true
 	default:
 		var shutdown pg.LSN

@@ -26,7 +26,7 @@ const forceAdvice = `to accept that, run "everpage history fail-over --force"`
 // errNoShutdown is the refusal while a primary that was handed over has not been stopped.
 var errNoShutdown = errors.New("the primary that was handed over has not been shut down cleanly yet")
 
-// checkUnattended returns why a copy cannot create the database or take over, if only some nodes respond.
+// checkUnattended returns why an agent cannot create the database or take over, if only some nodes respond.
 func (c *Coordinator) checkUnattended(s *cluster.State, responds func(command.Member) bool) error {
 	if !c.hasStore(s) {
 		return errors.New("the nodes have no object store; start them with --store")
@@ -79,7 +79,7 @@ func checkUnlogged(s *cluster.State) error {
 	return nil
 }
 
-// riskOfFailover returns what a successor of a copy's primary could lose.
+// riskOfFailover returns what a successor of an agent's primary could lose.
 func (c *Coordinator) riskOfFailover(s *cluster.State, responds func(command.Member) bool) error {
 	if err := succession.QuorumsRisk(s.Primary, responds); err != nil {
 		return err
@@ -111,7 +111,7 @@ func (c *Coordinator) checkShutDown(s *cluster.State, end pg.LSN) error {
 	return nil
 }
 
-// TakeOverUnattended is TakeOver for a copy, which also acquires the primary lock. order is the ID of the one that it knows.
+// TakeOverUnattended is TakeOver for an agent, which also acquires the primary lock. order is the ID of the one that it knows.
 func (c *Coordinator) TakeOverUnattended(ctx context.Context, req Request, claim Claim, order string) (Fence, error) {
 	req.Address = "" // the nodes do not connect to it
 	s, err := c.admit(ctx, req)
@@ -119,7 +119,7 @@ func (c *Coordinator) TakeOverUnattended(ctx context.Context, req Request, claim
 		return Fence{}, err
 	}
 	if !claim.SendsWAL {
-		return Fence{}, follow.StateErrorf("%v", errOldCopy)
+		return Fence{}, follow.StateErrorf("%v", errOldAgent)
 	}
 	if !req.Mount || !req.KeepsLimit || req.HasTarget != (s.Primary.Order.Target.LSN != 0) {
 		return Fence{}, follow.StateErrorf("the request does not suit an unattended take-over, or the present order")
@@ -197,7 +197,7 @@ func (c *Coordinator) collectQuorums(ctx context.Context, req Request) (Fence, e
 	return fence, nil
 }
 
-// HandOver allows the copies to succeed the followed server, or withdraws that.
+// HandOver allows the agents to succeed the followed server, or withdraws that.
 // Without force, it refuses a server that has replication slots of its own.
 func (c *Coordinator) HandOver(ctx context.Context, cancel, force bool) error {
 	s := c.cluster.State()

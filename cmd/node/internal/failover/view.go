@@ -18,7 +18,7 @@ import (
 	"everpage/wal/pg"
 )
 
-// This file tells the copies of "everpage primary" how the source stands. A view may be stale: each step that follows from it
+// This file tells the agents of "everpage primary" how the source stands. A view may be stale: each step that follows from it
 // is checked again in Raft, and what it calls replaced stays so.
 
 const (
@@ -33,7 +33,7 @@ type Phase int
 // The phases of a source.
 const (
 	Empty      Phase = iota // there is no history, but perhaps that of an unfinished creation
-	Managed                 // a copy has
+	Managed                 // an agent has
 	Foreign                 // none has, or an attended take-over is pending
 	HandedOver              // none has, but one may succeed it
 )
@@ -52,10 +52,10 @@ func phaseOf(s *cluster.State) Phase {
 	return Foreign
 }
 
-// Role is what a copy is doing when it asks.
+// Role is what an agent is doing when it asks.
 type Role int
 
-// The roles of a copy.
+// The roles of an agent.
 const (
 	Looking Role = iota
 	Waiting      // as a spare
@@ -63,16 +63,16 @@ const (
 	Holding      // its server runs
 )
 
-// Copy is a process of "everpage primary".
-type Copy struct {
-	command.PrimaryCopy
+// Agent is a process of "everpage primary".
+type Agent struct {
+	command.PrimaryAgent
 	Role        Role
 	Problem     string // why it could not take over
 	SendsWAL    bool   // false for release 0.8, which may only keep the lock that it has
 	Directories []Directory
 }
 
-// Directory is a data directory of a copy.
+// Directory is a data directory of an agent.
 type Directory struct {
 	ID       string
 	Shutdown pg.LSN // its last checkpoint, if its server was shut down cleanly
@@ -84,11 +84,11 @@ type Directory struct {
 	Fork     pg.LSN
 }
 
-// View is how the source stands for a copy.
+// View is how the source stands for an agent.
 type View struct {
 	Starting   bool // the server of Holder accepts no connections yet
 	Phase      Phase
-	Holder     *command.PrimaryCopy // nil if the lock is free or has expired
+	Holder     *command.PrimaryAgent // nil if the lock is free or has expired
 	Spares     []command.Spare
 	Followed   string // the directory whose WAL the nodes acknowledge, if any
 	Refusal    error  // why a creation or a take-over would be refused now
@@ -98,20 +98,20 @@ type View struct {
 	// Configuration changes with the kept configuration.
 	Configuration string
 
-	// These are among the copy's own directories.
+	// These are among the agent's own directories.
 	Resumable string   // its server may be started again
 	Deliver   string   // the recovered nodes may lack its WAL
 	Deletable []string // they are replaced, and no recovery needs them
 }
 
-var errOldCopy = errors.New(`the nodes no longer log in to the server of "everpage primary"; install release 0.9 or later on this machine, and restart the command`)
+var errOldAgent = errors.New(`the nodes no longer log in to the server of "everpage primary"; install release 0.9 or later on this machine, and restart the command`)
 
-// View returns how a state stands for a copy.
-func (c *Coordinator) View(s *cluster.State, who Copy) View {
+// View returns how a state stands for an agent.
+func (c *Coordinator) View(s *cluster.State, who Agent) View {
 	v := View{Phase: phaseOf(s), Order: s.Primary.Order, CarriedOut: s.Primary.Last.Order, Refusal: c.checkUnattended(s, c.isAlive)}
 	v.Configuration = configurationOf(s)
 	if c.hasHolder(s) {
-		v.Holder = &s.Primary.Lock.PrimaryCopy
+		v.Holder = &s.Primary.Lock.PrimaryAgent
 		v.Starting = s.Primary.Lock.Starting
 	}
 	v.Spares = currentSpares(s)
@@ -124,7 +124,7 @@ func (c *Coordinator) View(s *cluster.State, who Copy) View {
 		v.Followed = s.TakeOvers.LastFollowed()
 	}
 	if !who.SendsWAL {
-		v.Refusal = errOldCopy
+		v.Refusal = errOldAgent
 	}
 	for _, d := range who.Directories {
 		switch {
@@ -159,8 +159,8 @@ func (c *Coordinator) isResumable(s *cluster.State, d Directory) bool {
 	return fsm.QuorumStateOf(s) == fsm.QuorumUnknown && s.TakeOvers.Pending.ID == "" && end != 0
 }
 
-// Report records what a copy says of itself, as far as that is news.
-func (c *Coordinator) Report(ctx context.Context, who Copy) error {
+// Report records what an agent says of itself, as far as that is news.
+func (c *Coordinator) Report(ctx context.Context, who Agent) error {
 	if err := c.reportMachine(ctx, who); err != nil {
 		return err
 	}
@@ -172,17 +172,17 @@ func (c *Coordinator) Report(ctx context.Context, who Copy) error {
 		return nil
 	}
 	now := time.Now()
-	spare := command.Spare{PrimaryCopy: who.PrimaryCopy, Problem: who.Problem, Forgotten: isForgotten, ReportedUS: now.UnixMicro()}
+	spare := command.Spare{PrimaryAgent: who.PrimaryAgent, Problem: who.Problem, Forgotten: isForgotten, ReportedUS: now.UnixMicro()}
 	switch lock := c.cluster.State().Primary.Lock; {
 	case isForgotten:
 		spare.Problem = forgottenServer
 	case !who.SendsWAL:
-		spare.Problem = errOldCopy.Error()
+		spare.Problem = errOldAgent.Error()
 	case lock.Address == who.Address && lock.Name != who.Name:
 		spare.Problem = fmt.Sprintf("it advertises %s, as the holder does, so clients would not find it; correct its --advertise", who.Address)
 	}
 	isCurrent := func(x command.Spare) bool {
-		return x.PrimaryCopy == who.PrimaryCopy && x.Problem == spare.Problem && now.Sub(time.UnixMicro(x.ReportedUS)).Abs() < spareRefresh
+		return x.PrimaryAgent == who.PrimaryAgent && x.Problem == spare.Problem && now.Sub(time.UnixMicro(x.ReportedUS)).Abs() < spareRefresh
 	}
 	if who.Role != Leaving && slices.ContainsFunc(c.cluster.State().Primary.Spares, isCurrent) {
 		return nil
@@ -195,7 +195,7 @@ func (c *Coordinator) Report(ctx context.Context, who Copy) error {
 // another machine do better. A member that fails itself, or that this node cannot ask, is no evidence against the holder.
 func (c *Coordinator) WhyUnreachable(ctx context.Context) string {
 	s := c.cluster.State()
-	if fsm.QuorumStateOf(s) == fsm.QuorumUnknown && len(s.Primary.Pending.Quorum) == 0 { // no other copy could take over
+	if fsm.QuorumStateOf(s) == fsm.QuorumUnknown && len(s.Primary.Pending.Quorum) == 0 { // no other agent could take over
 		return ""
 	}
 	if s.TakeOvers.Pending.ID != "" {

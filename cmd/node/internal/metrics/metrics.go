@@ -81,7 +81,7 @@ var help = map[string]string{
 	"everpage_duty_failing_seconds":           "Time for which a background duty has been failing; 0 if its last attempt succeeded.",
 	"everpage_duty_success_timestamp_seconds": "Unix time of a background duty's last success. Absent if none is known.",
 
-	"everpage_primary_lock_held":             "1 while a copy of everpage primary has the primary lock. Absent unless that command is in use.",
+	"everpage_primary_lock_held":             "1 while an agent of everpage primary has the primary lock. Absent unless that command is in use.",
 	"everpage_primary_spares":                "Spares of everpage primary that could take over. Absent unless that command is in use.",
 	"everpage_primary_failover_refused":      "1 while an unattended take-over would be refused. Absent unless everpage primary is in use.",
 	"everpage_primary_failover_time_seconds": "Time of the last failover of everpage primary, since 1970. Absent if there was none.",
@@ -246,7 +246,7 @@ func (c *collector) scrapeSource(services *rpc.Services) *scrape {
 	s.duties(services.Duties())
 	s.objectStore(services)
 	s.mounts(services)
-	s.copies(services)
+	s.agents(services)
 	return s
 }
 

@@ -5,8 +5,8 @@ import (
 	pb "everpage/pageapi/pagepb/everpage/v1"
 )
 
-// copies adds the series of "everpage primary".
-func (s *scrape) copies(services *rpc.Services) {
+// agents adds the series of "everpage primary".
+func (s *scrape) agents(services *rpc.Services) {
 	st := services.PrimaryStatus(services.Parts().Cluster.State())
 	if st.GetView().GetPhase() != pb.PrimaryView_PHASE_MANAGED {
 		return

@@ -107,15 +107,6 @@ func (s *Server) Remove(id string, failure error) {
 	}
 }
 
-// Hold makes Remove wait until release is called. It fails if the Services have been removed, and must not be used.
-func (s *Server) Hold(n *Services) (release func(), ok bool) {
-	x := s.hosted.get(n.source.ID)
-	if x.services != n || !x.hold() {
-		return nil, false
-	}
-	return x.holders.Done, true
-}
-
 // Running lists the Services of the sources that run on this node: the default source first, then the others by name.
 func (s *Server) Running() []*Services {
 	var list []*Services

@@ -60,12 +60,12 @@ var successions = map[failover.Succession]pb.HoldLockResponse_Succession{
 	failover.ReadySpare:  pb.HoldLockResponse_SUCCESSION_SPARE,
 }
 
-func copyFromWire(c *pb.PrimaryCopy) (command.PrimaryCopy, error) {
+func agentFromWire(c *pb.PrimaryAgent) (command.PrimaryAgent, error) {
 	address, err := stream.ParseAddress(c.GetAddress())
 	if err != nil || address != c.GetAddress() || c.GetName() == "" || len(c.Name) > maxTakeOverHolder {
-		return command.PrimaryCopy{}, status.Error(codes.InvalidArgument, "invalid name or address of a copy")
+		return command.PrimaryAgent{}, status.Error(codes.InvalidArgument, "invalid name or address of an agent")
 	}
-	return command.PrimaryCopy{Name: pg.Text(c.Name), Address: address}, nil
+	return command.PrimaryAgent{Name: pg.Text(c.Name), Address: address}, nil
 }
 
 func directoryFromWire(d *pb.PrimaryDirectory) failover.Directory {
@@ -74,21 +74,21 @@ func directoryFromWire(d *pb.PrimaryDirectory) failover.Directory {
 	}
 }
 
-// watcherFromWire also accepts a request without a copy, which only looks.
-func watcherFromWire(req *pb.WatchPrimaryRequest) (who failover.Copy, err error) {
-	if req.Copy == nil && req.Purpose == pb.WatchPrimaryRequest_PURPOSE_LOOK {
-		return failover.Copy{SendsWAL: true}, nil
+// watcherFromWire also accepts a request without an agent, which only looks.
+func watcherFromWire(req *pb.WatchPrimaryRequest) (who failover.Agent, err error) {
+	if req.Agent == nil && req.Purpose == pb.WatchPrimaryRequest_PURPOSE_LOOK {
+		return failover.Agent{SendsWAL: true}, nil
 	}
-	who.PrimaryCopy, err = copyFromWire(req.Copy)
+	who.PrimaryAgent, err = agentFromWire(req.Agent)
 	if err != nil {
 		return who, err
 	}
 	if len(req.Directories) > maxDirectories {
-		return who, status.Errorf(codes.InvalidArgument, "a copy can have at most %d directories", maxDirectories)
+		return who, status.Errorf(codes.InvalidArgument, "an agent can have at most %d directories", maxDirectories)
 	}
 	who.Role = roles[req.Purpose]
-	who.SendsWAL = req.Copy.SendsWal
-	who.Problem = pg.Text(req.Copy.Problem[:min(len(req.Copy.Problem), maxProblem)])
+	who.SendsWAL = req.Agent.SendsWal
+	who.Problem = pg.Text(req.Agent.Problem[:min(len(req.Agent.Problem), maxProblem)])
 	for _, d := range req.Directories {
 		if !datadir.TakeOverID.MatchString(d.Id) {
 			return who, status.Error(codes.InvalidArgument, "invalid ID of a directory")
@@ -99,7 +99,7 @@ func watcherFromWire(req *pb.WatchPrimaryRequest) (who failover.Copy, err error)
 }
 
 func claimFromWire(c *pb.LockClaim) (failover.Claim, error) {
-	who, err := copyFromWire(c.GetCopy())
+	who, err := agentFromWire(c.GetAgent())
 	if err != nil {
 		return failover.Claim{}, err
 	}
@@ -107,7 +107,7 @@ func claimFromWire(c *pb.LockClaim) (failover.Claim, error) {
 	if c.Tenure == "" || len(c.Tenure) > maxTenure || !isPeriod {
 		return failover.Claim{}, status.Error(codes.InvalidArgument, "invalid tenure or period of the primary lock")
 	}
-	return failover.Claim{PrimaryCopy: who, Tenure: c.Tenure, Period: time.Duration(c.PeriodMs) * time.Millisecond, SendsWAL: c.Copy.SendsWal}, nil
+	return failover.Claim{PrimaryAgent: who, Tenure: c.Tenure, Period: time.Duration(c.PeriodMs) * time.Millisecond, SendsWAL: c.Agent.SendsWal}, nil
 }
 
 func viewToWire(v failover.View) *pb.PrimaryView {
@@ -116,10 +116,10 @@ func viewToWire(v failover.View) *pb.PrimaryView {
 		CarriedOut: v.CarriedOut, AcceptsWal: true, Configuration: v.Configuration, Starting: v.Starting,
 	}
 	if v.Holder != nil {
-		view.Holder = &pb.PrimaryCopy{Name: v.Holder.Name, Address: v.Holder.Address}
+		view.Holder = &pb.PrimaryAgent{Name: v.Holder.Name, Address: v.Holder.Address}
 	}
 	for _, x := range v.Spares {
-		view.Spares = append(view.Spares, &pb.PrimaryCopy{Name: x.Name, Address: x.Address, Problem: x.Problem, Forgotten: x.Forgotten})
+		view.Spares = append(view.Spares, &pb.PrimaryAgent{Name: x.Name, Address: x.Address, Problem: x.Problem, Forgotten: x.Forgotten})
 	}
 	if v.Refusal != nil {
 		view.Refusal = pg.Text(v.Refusal.Error())
@@ -158,7 +158,7 @@ func (a *admin) WatchPrimary(ctx context.Context, req *pb.WatchPrimaryRequest) (
 }
 
 // awaitOtherView waits a moment for another view than a known one, which may be nil.
-func (n *Services) awaitOtherView(ctx context.Context, who failover.Copy, known *pb.PrimaryView) *pb.PrimaryView {
+func (n *Services) awaitOtherView(ctx context.Context, who failover.Agent, known *pb.PrimaryView) *pb.PrimaryView {
 	if known != nil {
 		known.Unreachable = ""
 	}
@@ -292,7 +292,7 @@ func (n *Services) PrimaryStatus(s *cluster.State) *pb.PrimaryStatus {
 		return nil
 	}
 	st := &pb.PrimaryStatus{
-		View: viewToWire(n.failover.View(s, failover.Copy{SendsWAL: true})), Setting: p.Quorum.String(), QuorumChanges: len(p.Former) > 0,
+		View: viewToWire(n.failover.View(s, failover.Agent{SendsWAL: true})), Setting: p.Quorum.String(), QuorumChanges: len(p.Former) > 0,
 		SendsWal: s.Follow.Sender != "", Suspended: p.Suspended,
 	}
 	if _, progress := n.follow.SenderProgress(); progress != nil {

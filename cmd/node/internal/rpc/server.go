@@ -70,7 +70,7 @@ func (s *Server) Serve(ctx context.Context, listeners []net.Listener) error {
 // ServeMembership is like Serve, but needs no Services, and answers only the calls by which nodes change the cluster's state.
 func (s *Server) ServeMembership(ctx context.Context, listeners []net.Listener) error {
 	refuseOthers := grpc.UnknownServiceHandler(func(any, grpc.ServerStream) error {
-		return status.Error(codes.Unavailable, "the node waits until all members run release 0.8 or later")
+		return status.Error(codes.Unavailable, "the node waits until all nodes run release 0.8 or later")
 	})
 	g := grpc.NewServer(append(pageapi.ServerOptions(ctx, nil, s.clients, s.door, s.audit), refuseOthers)...)
 	membership := pb.NodeService_ServiceDesc

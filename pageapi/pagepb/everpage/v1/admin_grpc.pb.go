@@ -95,7 +95,7 @@ type AdminServiceClient interface {
 	ConfirmTakeOver(ctx context.Context, in *ConfirmTakeOverRequest, opts ...grpc.CallOption) (*TakeOverOutcome, error)
 	// GiveBack lifts the fence of a take-over whose successor is not followed yet, and bars that successor.
 	GiveBack(ctx context.Context, in *GiveBackRequest, opts ...grpc.CallOption) (*TakeOverOutcome, error)
-	// WatchPrimary tells a copy of "everpage primary" what it needs for its next step.
+	// WatchPrimary tells an agent of "everpage primary" what it needs for its next step.
 	WatchPrimary(ctx context.Context, in *WatchPrimaryRequest, opts ...grpc.CallOption) (*PrimaryView, error)
 	// HoldLock renews the primary lock, or acquires it without a take-over.
 	HoldLock(ctx context.Context, in *HoldLockRequest, opts ...grpc.CallOption) (*HoldLockResponse, error)
@@ -113,11 +113,11 @@ type AdminServiceClient interface {
 	PutKeptFiles(ctx context.Context, in *PutKeptFilesRequest, opts ...grpc.CallOption) (*PutKeptFilesResponse, error)
 	// GetKeptFiles returns it.
 	GetKeptFiles(ctx context.Context, in *GetKeptFilesRequest, opts ...grpc.CallOption) (*GetKeptFilesResponse, error)
-	// HandOver lets the copies succeed the attached primary at its next clean shutdown.
+	// HandOver lets the agents succeed the attached primary at its next clean shutdown.
 	HandOver(ctx context.Context, in *HandOverRequest, opts ...grpc.CallOption) (*HandOverResponse, error)
 	// ConfirmRecovery lets recovered nodes go on without the machines that have not reported.
 	ConfirmRecovery(ctx context.Context, in *ConfirmRecoveryRequest, opts ...grpc.CallOption) (*ConfirmRecoveryResponse, error)
-	// OrderFailover has the copies carry out one take-over.
+	// OrderFailover has the agents carry out one take-over.
 	OrderFailover(ctx context.Context, in *OrderFailoverRequest, opts ...grpc.CallOption) (*OrderFailoverResponse, error)
 	// MakePrimaryToken creates a token that is listed and revoked like a certificate.
 	MakePrimaryToken(ctx context.Context, in *MakePrimaryTokenRequest, opts ...grpc.CallOption) (*MakeTokenResponse, error)
@@ -809,7 +809,7 @@ type AdminServiceServer interface {
 	ConfirmTakeOver(context.Context, *ConfirmTakeOverRequest) (*TakeOverOutcome, error)
 	// GiveBack lifts the fence of a take-over whose successor is not followed yet, and bars that successor.
 	GiveBack(context.Context, *GiveBackRequest) (*TakeOverOutcome, error)
-	// WatchPrimary tells a copy of "everpage primary" what it needs for its next step.
+	// WatchPrimary tells an agent of "everpage primary" what it needs for its next step.
 	WatchPrimary(context.Context, *WatchPrimaryRequest) (*PrimaryView, error)
 	// HoldLock renews the primary lock, or acquires it without a take-over.
 	HoldLock(context.Context, *HoldLockRequest) (*HoldLockResponse, error)
@@ -827,11 +827,11 @@ type AdminServiceServer interface {
 	PutKeptFiles(context.Context, *PutKeptFilesRequest) (*PutKeptFilesResponse, error)
 	// GetKeptFiles returns it.
 	GetKeptFiles(context.Context, *GetKeptFilesRequest) (*GetKeptFilesResponse, error)
-	// HandOver lets the copies succeed the attached primary at its next clean shutdown.
+	// HandOver lets the agents succeed the attached primary at its next clean shutdown.
 	HandOver(context.Context, *HandOverRequest) (*HandOverResponse, error)
 	// ConfirmRecovery lets recovered nodes go on without the machines that have not reported.
 	ConfirmRecovery(context.Context, *ConfirmRecoveryRequest) (*ConfirmRecoveryResponse, error)
-	// OrderFailover has the copies carry out one take-over.
+	// OrderFailover has the agents carry out one take-over.
 	OrderFailover(context.Context, *OrderFailoverRequest) (*OrderFailoverResponse, error)
 	// MakePrimaryToken creates a token that is listed and revoked like a certificate.
 	MakePrimaryToken(context.Context, *MakePrimaryTokenRequest) (*MakeTokenResponse, error)

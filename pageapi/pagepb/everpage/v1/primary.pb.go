@@ -24,7 +24,7 @@ type WatchPrimaryRequest_Purpose int32
 
 const (
 	WatchPrimaryRequest_PURPOSE_LOOK  WatchPrimaryRequest_Purpose = 0
-	WatchPrimaryRequest_PURPOSE_WAIT  WatchPrimaryRequest_Purpose = 1 // the copy is a spare
+	WatchPrimaryRequest_PURPOSE_WAIT  WatchPrimaryRequest_Purpose = 1 // the agent is a spare
 	WatchPrimaryRequest_PURPOSE_LEAVE WatchPrimaryRequest_Purpose = 2 // it is none any more
 	WatchPrimaryRequest_PURPOSE_HOLD  WatchPrimaryRequest_Purpose = 3 // it has the lock, and wants PrimaryView.unreachable
 )
@@ -76,7 +76,7 @@ type PrimaryView_Phase int32
 
 const (
 	PrimaryView_PHASE_EMPTY       PrimaryView_Phase = 0 // there is no history, but perhaps that of a creation that must be repeated
-	PrimaryView_PHASE_MANAGED     PrimaryView_Phase = 2 // a copy has made the primary
+	PrimaryView_PHASE_MANAGED     PrimaryView_Phase = 2 // an agent has made the primary
 	PrimaryView_PHASE_FOREIGN     PrimaryView_Phase = 3 // none has, or an attended take-over is pending
 	PrimaryView_PHASE_HANDED_OVER PrimaryView_Phase = 4 // none has, but one may succeed it
 )
@@ -222,7 +222,7 @@ func (HoldLockResponse_Succession) EnumDescriptor() ([]byte, []int) {
 	return file_everpage_v1_primary_proto_rawDescGZIP(), []int{7, 1}
 }
 
-type PrimaryCopy struct {
+type PrimaryAgent struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`                          // its machine and directory
 	Address       string                 `protobuf:"bytes,2,opt,name=address,proto3" json:"address,omitempty"`                    // HOST:PORT of its server
@@ -233,20 +233,20 @@ type PrimaryCopy struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *PrimaryCopy) Reset() {
-	*x = PrimaryCopy{}
+func (x *PrimaryAgent) Reset() {
+	*x = PrimaryAgent{}
 	mi := &file_everpage_v1_primary_proto_msgTypes[0]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *PrimaryCopy) String() string {
+func (x *PrimaryAgent) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*PrimaryCopy) ProtoMessage() {}
+func (*PrimaryAgent) ProtoMessage() {}
 
-func (x *PrimaryCopy) ProtoReflect() protoreflect.Message {
+func (x *PrimaryAgent) ProtoReflect() protoreflect.Message {
 	mi := &file_everpage_v1_primary_proto_msgTypes[0]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -258,40 +258,40 @@ func (x *PrimaryCopy) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use PrimaryCopy.ProtoReflect.Descriptor instead.
-func (*PrimaryCopy) Descriptor() ([]byte, []int) {
+// Deprecated: Use PrimaryAgent.ProtoReflect.Descriptor instead.
+func (*PrimaryAgent) Descriptor() ([]byte, []int) {
 	return file_everpage_v1_primary_proto_rawDescGZIP(), []int{0}
 }
 
-func (x *PrimaryCopy) GetName() string {
+func (x *PrimaryAgent) GetName() string {
 	if x != nil {
 		return x.Name
 	}
 	return ""
 }
 
-func (x *PrimaryCopy) GetAddress() string {
+func (x *PrimaryAgent) GetAddress() string {
 	if x != nil {
 		return x.Address
 	}
 	return ""
 }
 
-func (x *PrimaryCopy) GetProblem() string {
+func (x *PrimaryAgent) GetProblem() string {
 	if x != nil {
 		return x.Problem
 	}
 	return ""
 }
 
-func (x *PrimaryCopy) GetForgotten() bool {
+func (x *PrimaryAgent) GetForgotten() bool {
 	if x != nil {
 		return x.Forgotten
 	}
 	return false
 }
 
-func (x *PrimaryCopy) GetSendsWal() bool {
+func (x *PrimaryAgent) GetSendsWal() bool {
 	if x != nil {
 		return x.SendsWal
 	}
@@ -301,7 +301,7 @@ func (x *PrimaryCopy) GetSendsWal() bool {
 // LockClaim asks for the primary lock.
 type LockClaim struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Copy          *PrimaryCopy           `protobuf:"bytes,1,opt,name=copy,proto3" json:"copy,omitempty"`
+	Agent         *PrimaryAgent          `protobuf:"bytes,1,opt,name=agent,proto3" json:"agent,omitempty"`
 	Tenure        string                 `protobuf:"bytes,2,opt,name=tenure,proto3" json:"tenure,omitempty"` // random, and new for each acquisition
 	PeriodMs      int64                  `protobuf:"varint,3,opt,name=period_ms,json=periodMs,proto3" json:"period_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -338,9 +338,9 @@ func (*LockClaim) Descriptor() ([]byte, []int) {
 	return file_everpage_v1_primary_proto_rawDescGZIP(), []int{1}
 }
 
-func (x *LockClaim) GetCopy() *PrimaryCopy {
+func (x *LockClaim) GetAgent() *PrimaryAgent {
 	if x != nil {
-		return x.Copy
+		return x.Agent
 	}
 	return nil
 }
@@ -438,9 +438,9 @@ func (x *PrimaryDirectory) GetForkLsn() uint64 {
 
 type WatchPrimaryRequest struct {
 	state         protoimpl.MessageState      `protogen:"open.v1"`
-	Copy          *PrimaryCopy                `protobuf:"bytes,1,opt,name=copy,proto3" json:"copy,omitempty"`
+	Agent         *PrimaryAgent               `protobuf:"bytes,1,opt,name=agent,proto3" json:"agent,omitempty"`
 	Purpose       WatchPrimaryRequest_Purpose `protobuf:"varint,2,opt,name=purpose,proto3,enum=everpage.v1.WatchPrimaryRequest_Purpose" json:"purpose,omitempty"`
-	Directories   []*PrimaryDirectory         `protobuf:"bytes,3,rep,name=directories,proto3" json:"directories,omitempty"` // that the copy has
+	Directories   []*PrimaryDirectory         `protobuf:"bytes,3,rep,name=directories,proto3" json:"directories,omitempty"` // that the agent has
 	Known         *PrimaryView                `protobuf:"bytes,4,opt,name=known,proto3" json:"known,omitempty"`             // the node waits a moment for another answer than this
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -476,9 +476,9 @@ func (*WatchPrimaryRequest) Descriptor() ([]byte, []int) {
 	return file_everpage_v1_primary_proto_rawDescGZIP(), []int{3}
 }
 
-func (x *WatchPrimaryRequest) GetCopy() *PrimaryCopy {
+func (x *WatchPrimaryRequest) GetAgent() *PrimaryAgent {
 	if x != nil {
-		return x.Copy
+		return x.Agent
 	}
 	return nil
 }
@@ -507,8 +507,8 @@ func (x *WatchPrimaryRequest) GetKnown() *PrimaryView {
 type PrimaryView struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Phase         PrimaryView_Phase      `protobuf:"varint,1,opt,name=phase,proto3,enum=everpage.v1.PrimaryView_Phase" json:"phase,omitempty"`
-	Holder        *PrimaryCopy           `protobuf:"bytes,2,opt,name=holder,proto3" json:"holder,omitempty"` // absent if the lock is free or has expired
-	Spares        []*PrimaryCopy         `protobuf:"bytes,3,rep,name=spares,proto3" json:"spares,omitempty"`
+	Holder        *PrimaryAgent          `protobuf:"bytes,2,opt,name=holder,proto3" json:"holder,omitempty"` // absent if the lock is free or has expired
+	Spares        []*PrimaryAgent        `protobuf:"bytes,3,rep,name=spares,proto3" json:"spares,omitempty"`
 	Followed      string                 `protobuf:"bytes,4,opt,name=followed,proto3" json:"followed,omitempty"`   // the directory that the nodes follow, if any
 	Resumable     string                 `protobuf:"bytes,5,opt,name=resumable,proto3" json:"resumable,omitempty"` // one of the request whose server may be started again
 	Replaced      []string               `protobuf:"bytes,6,rep,name=replaced,proto3" json:"replaced,omitempty"`   // those of the request that may be deleted
@@ -562,14 +562,14 @@ func (x *PrimaryView) GetPhase() PrimaryView_Phase {
 	return PrimaryView_PHASE_EMPTY
 }
 
-func (x *PrimaryView) GetHolder() *PrimaryCopy {
+func (x *PrimaryView) GetHolder() *PrimaryAgent {
 	if x != nil {
 		return x.Holder
 	}
 	return nil
 }
 
-func (x *PrimaryView) GetSpares() []*PrimaryCopy {
+func (x *PrimaryView) GetSpares() []*PrimaryAgent {
 	if x != nil {
 		return x.Spares
 	}
@@ -1648,7 +1648,7 @@ func (*OrderFailoverResponse) Descriptor() ([]byte, []int) {
 	return file_everpage_v1_primary_proto_rawDescGZIP(), []int{25}
 }
 
-// PrimaryStatus is the part of a status that concerns the copies.
+// PrimaryStatus is the part of a status that concerns the agents.
 type PrimaryStatus struct {
 	state              protoimpl.MessageState `protogen:"open.v1"`
 	View               *PrimaryView           `protobuf:"bytes,1,opt,name=view,proto3" json:"view,omitempty"`
@@ -2039,15 +2039,15 @@ var File_everpage_v1_primary_proto protoreflect.FileDescriptor
 
 const file_everpage_v1_primary_proto_rawDesc = "" +
 	"\n" +
-	"\x19everpage/v1/primary.proto\x12\veverpage.v1\"\x90\x01\n" +
-	"\vPrimaryCopy\x12\x12\n" +
+	"\x19everpage/v1/primary.proto\x12\veverpage.v1\"\x91\x01\n" +
+	"\fPrimaryAgent\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\x12\x18\n" +
 	"\aproblem\x18\x03 \x01(\tR\aproblem\x12\x1c\n" +
 	"\tforgotten\x18\x04 \x01(\bR\tforgotten\x12\x1b\n" +
-	"\tsends_wal\x18\x05 \x01(\bR\bsendsWal\"n\n" +
-	"\tLockClaim\x12,\n" +
-	"\x04copy\x18\x01 \x01(\v2\x18.everpage.v1.PrimaryCopyR\x04copy\x12\x16\n" +
+	"\tsends_wal\x18\x05 \x01(\bR\bsendsWal\"q\n" +
+	"\tLockClaim\x12/\n" +
+	"\x05agent\x18\x01 \x01(\v2\x19.everpage.v1.PrimaryAgentR\x05agent\x12\x16\n" +
 	"\x06tenure\x18\x02 \x01(\tR\x06tenure\x12\x1b\n" +
 	"\tperiod_ms\x18\x03 \x01(\x03R\bperiodMs\"\x96\x01\n" +
 	"\x10PrimaryDirectory\x12\x0e\n" +
@@ -2055,9 +2055,9 @@ const file_everpage_v1_primary_proto_rawDesc = "" +
 	"\fshutdown_lsn\x18\x02 \x01(\x04R\vshutdownLsn\x12\x18\n" +
 	"\acluster\x18\x03 \x01(\tR\acluster\x12\x1a\n" +
 	"\btimeline\x18\x04 \x01(\rR\btimeline\x12\x19\n" +
-	"\bfork_lsn\x18\x05 \x01(\x04R\aforkLsn\"\xcc\x02\n" +
-	"\x13WatchPrimaryRequest\x12,\n" +
-	"\x04copy\x18\x01 \x01(\v2\x18.everpage.v1.PrimaryCopyR\x04copy\x12B\n" +
+	"\bfork_lsn\x18\x05 \x01(\x04R\aforkLsn\"\xcf\x02\n" +
+	"\x13WatchPrimaryRequest\x12/\n" +
+	"\x05agent\x18\x01 \x01(\v2\x19.everpage.v1.PrimaryAgentR\x05agent\x12B\n" +
 	"\apurpose\x18\x02 \x01(\x0e2(.everpage.v1.WatchPrimaryRequest.PurposeR\apurpose\x12?\n" +
 	"\vdirectories\x18\x03 \x03(\v2\x1d.everpage.v1.PrimaryDirectoryR\vdirectories\x12.\n" +
 	"\x05known\x18\x04 \x01(\v2\x18.everpage.v1.PrimaryViewR\x05known\"R\n" +
@@ -2065,11 +2065,11 @@ const file_everpage_v1_primary_proto_rawDesc = "" +
 	"\fPURPOSE_LOOK\x10\x00\x12\x10\n" +
 	"\fPURPOSE_WAIT\x10\x01\x12\x11\n" +
 	"\rPURPOSE_LEAVE\x10\x02\x12\x10\n" +
-	"\fPURPOSE_HOLD\x10\x03\"\x86\x05\n" +
+	"\fPURPOSE_HOLD\x10\x03\"\x88\x05\n" +
 	"\vPrimaryView\x124\n" +
-	"\x05phase\x18\x01 \x01(\x0e2\x1e.everpage.v1.PrimaryView.PhaseR\x05phase\x120\n" +
-	"\x06holder\x18\x02 \x01(\v2\x18.everpage.v1.PrimaryCopyR\x06holder\x120\n" +
-	"\x06spares\x18\x03 \x03(\v2\x18.everpage.v1.PrimaryCopyR\x06spares\x12\x1a\n" +
+	"\x05phase\x18\x01 \x01(\x0e2\x1e.everpage.v1.PrimaryView.PhaseR\x05phase\x121\n" +
+	"\x06holder\x18\x02 \x01(\v2\x19.everpage.v1.PrimaryAgentR\x06holder\x121\n" +
+	"\x06spares\x18\x03 \x03(\v2\x19.everpage.v1.PrimaryAgentR\x06spares\x12\x1a\n" +
 	"\bfollowed\x18\x04 \x01(\tR\bfollowed\x12\x1c\n" +
 	"\tresumable\x18\x05 \x01(\tR\tresumable\x12\x1a\n" +
 	"\breplaced\x18\x06 \x03(\tR\breplaced\x12\x18\n" +
@@ -2199,7 +2199,7 @@ var file_everpage_v1_primary_proto_goTypes = []any{
 	(PrimaryView_Phase)(0),            // 1: everpage.v1.PrimaryView.Phase
 	(HoldLockResponse_Standing)(0),    // 2: everpage.v1.HoldLockResponse.Standing
 	(HoldLockResponse_Succession)(0),  // 3: everpage.v1.HoldLockResponse.Succession
-	(*PrimaryCopy)(nil),               // 4: everpage.v1.PrimaryCopy
+	(*PrimaryAgent)(nil),              // 4: everpage.v1.PrimaryAgent
 	(*LockClaim)(nil),                 // 5: everpage.v1.LockClaim
 	(*PrimaryDirectory)(nil),          // 6: everpage.v1.PrimaryDirectory
 	(*WatchPrimaryRequest)(nil),       // 7: everpage.v1.WatchPrimaryRequest
@@ -2233,14 +2233,14 @@ var file_everpage_v1_primary_proto_goTypes = []any{
 	(*RedeemPrimaryTokenRequest)(nil), // 35: everpage.v1.RedeemPrimaryTokenRequest
 }
 var file_everpage_v1_primary_proto_depIdxs = []int32{
-	4,  // 0: everpage.v1.LockClaim.copy:type_name -> everpage.v1.PrimaryCopy
-	4,  // 1: everpage.v1.WatchPrimaryRequest.copy:type_name -> everpage.v1.PrimaryCopy
+	4,  // 0: everpage.v1.LockClaim.agent:type_name -> everpage.v1.PrimaryAgent
+	4,  // 1: everpage.v1.WatchPrimaryRequest.agent:type_name -> everpage.v1.PrimaryAgent
 	0,  // 2: everpage.v1.WatchPrimaryRequest.purpose:type_name -> everpage.v1.WatchPrimaryRequest.Purpose
 	6,  // 3: everpage.v1.WatchPrimaryRequest.directories:type_name -> everpage.v1.PrimaryDirectory
 	8,  // 4: everpage.v1.WatchPrimaryRequest.known:type_name -> everpage.v1.PrimaryView
 	1,  // 5: everpage.v1.PrimaryView.phase:type_name -> everpage.v1.PrimaryView.Phase
-	4,  // 6: everpage.v1.PrimaryView.holder:type_name -> everpage.v1.PrimaryCopy
-	4,  // 7: everpage.v1.PrimaryView.spares:type_name -> everpage.v1.PrimaryCopy
+	4,  // 6: everpage.v1.PrimaryView.holder:type_name -> everpage.v1.PrimaryAgent
+	4,  // 7: everpage.v1.PrimaryView.spares:type_name -> everpage.v1.PrimaryAgent
 	9,  // 8: everpage.v1.PrimaryView.order:type_name -> everpage.v1.FailoverOrder
 	5,  // 9: everpage.v1.HoldLockRequest.claim:type_name -> everpage.v1.LockClaim
 	6,  // 10: everpage.v1.HoldLockRequest.directory:type_name -> everpage.v1.PrimaryDirectory

@@ -21,13 +21,13 @@ import (
 	"everpage/wal/pg"
 )
 
-// copyHost is the machine of one copy. Only the script's goroutine starts and stops its process.
-type copyHost struct {
+// agentHost is the machine of one agent. Only the script's goroutine starts and stops its process.
+type agentHost struct {
 	managed  *managed
 	name     string
 	ip       string
-	process  *copyProcess // nil until it is first started
-	startDue bool         // once the process has shut down
+	process  *agentProcess // nil until it is first started
+	startDue bool          // once the process has shut down
 
 	slowBy atomic.Int64 // the percentage by which its clock takes longer
 
@@ -43,7 +43,7 @@ type copyHost struct {
 // directory is the data directory of an unattended take-over.
 type directory struct {
 	*takeOver
-	host   *copyHost
+	host   *agentHost
 	forced bool   // the script has accepted the loss of commits
 	secret string // the ID of its mount
 
@@ -56,9 +56,9 @@ type directory struct {
 	mayLag   atomic.Bool   // its machine has frozen or drifted since the server started, so that may answer for too long
 }
 
-// copyProcess is one run of the command. It implements primary.Machine.
-type copyProcess struct {
-	*copyHost
+// agentProcess is one run of the command. It implements primary.Machine.
+type agentProcess struct {
+	*agentHost
 	network *simnet.Host
 	servers []string            // the addresses of the nodes
 	nodes   map[string]*machine // by those
@@ -68,17 +68,17 @@ type copyProcess struct {
 	endLife context.CancelFunc
 
 	terminated bool   // by the script
-	unmount    func() // ends the last mount; only the copy's goroutine uses it
+	unmount    func() // ends the last mount; only the agent's goroutine uses it
 
 	state  sync.Mutex // guards the following
 	killed bool
 	thawed chan struct{} // nil unless the machine is frozen
-	server *copyServer   // the last one
+	server *agentServer  // the last one
 }
 
-var errKilled = errors.New("the copy was killed")
+var errKilled = errors.New("the agent was killed")
 
-func (h *copyHost) isRunning() bool {
+func (h *agentHost) isRunning() bool {
 	if h.process == nil || h.process.isKilled() {
 		return false
 	}
@@ -91,14 +91,14 @@ func (h *copyHost) isRunning() bool {
 }
 
 // start is deferred while the last process is shutting down.
-func (h *copyHost) start() {
+func (h *agentHost) start() {
 	h.startDue = h.isRunning() && h.process.terminated
 	if h.isRunning() {
 		return
 	}
 	s := h.managed.source
 	ctx, cancel := context.WithCancel(s.w.ctx)
-	p := &copyProcess{copyHost: h, network: s.w.network.Host(h.ip), cancel: cancel, done: make(chan struct{})}
+	p := &agentProcess{agentHost: h, network: s.w.network.Host(h.ip), cancel: cancel, done: make(chan struct{})}
 	h.process = p
 	p.life, p.endLife = context.WithCancel(s.w.ctx)
 	p.unmount = func() {}
@@ -117,13 +117,13 @@ func (h *copyHost) start() {
 		defer close(p.done)
 		defer func() { p.unmount() }()
 		err := primary.Run(ctx, options)
-		options.Log.Info("SIM copy exited", "error", err) // heal starts it again, as a service manager would
+		options.Log.Info("SIM agent exited", "error", err) // heal starts it again, as a service manager would
 	})
 }
 
-func (p *copyProcess) connect() (*pageapi.Client, error) {
+func (p *agentProcess) connect() (*pageapi.Client, error) {
 	s := p.managed.source
-	dialer := &link.Dialer{Network: p.network, Plain: func(string) bool { return s.w.isInsecure }, Own: s.w.copyCertificate.Load}
+	dialer := &link.Dialer{Network: p.network, Plain: func(string) bool { return s.w.isInsecure }, Own: s.w.agentCertificate.Load}
 	client, err := pageapi.NewClientWith(p.servers, dialer)
 	if err == nil {
 		client.UseSource(s.name)
@@ -132,7 +132,7 @@ func (p *copyProcess) connect() (*pageapi.Client, error) {
 }
 
 // terminate is SIGTERM. It does not wait.
-func (h *copyHost) terminate() {
+func (h *agentHost) terminate() {
 	if h.isRunning() {
 		h.process.terminated = true
 		h.process.cancel()
@@ -140,14 +140,14 @@ func (h *copyHost) terminate() {
 }
 
 // terminateServer is terminate, but only while a server runs.
-func (h *copyHost) terminateServer() {
+func (h *agentHost) terminateServer() {
 	if h.runningServer() != nil {
 		h.terminate()
 	}
 }
 
 // crash cuts the power. The process cannot be killed, so it loses its network and its machine, and ends unseen.
-func (h *copyHost) crash() {
+func (h *agentHost) crash() {
 	h.startDue = false
 	if !h.isRunning() {
 		return
@@ -163,12 +163,12 @@ func (h *copyHost) crash() {
 	p.cancel()
 }
 
-func (h *copyHost) kill() {
+func (h *agentHost) kill() {
 	h.crash()
 	h.managed.source.w.network.Host(h.ip) // the machine is up at once
 }
 
-func (h *copyHost) loseDisk() {
+func (h *agentHost) loseDisk() {
 	h.crash()
 	h.mu.Lock()
 	for _, d := range h.directories {
@@ -179,27 +179,27 @@ func (h *copyHost) loseDisk() {
 	h.managed.excuseUndeliverable()
 }
 
-func (h *copyHost) crashServer() {
+func (h *agentHost) crashServer() {
 	if server := h.lastServer(); server != nil {
 		server.exit()
 	}
 }
 
-func (h *copyHost) lastServer() *copyServer {
+func (h *agentHost) lastServer() *agentServer {
 	if h.process == nil {
 		return nil
 	}
 	return h.process.currentServer()
 }
 
-func (p *copyProcess) currentServer() *copyServer {
+func (p *agentProcess) currentServer() *agentServer {
 	p.state.Lock()
 	defer p.state.Unlock()
 	return p.server
 }
 
 // runningServer returns nil if the last server has ended.
-func (h *copyHost) runningServer() *copyServer {
+func (h *agentHost) runningServer() *agentServer {
 	server := h.lastServer()
 	if server == nil || server.hasEnded() {
 		return nil
@@ -208,7 +208,7 @@ func (h *copyHost) runningServer() *copyServer {
 }
 
 // freeze suspends the machine. Its goroutines go on, but nothing that they do takes effect until it thaws.
-func (h *copyHost) freeze() {
+func (h *agentHost) freeze() {
 	if !h.isRunning() {
 		return
 	}
@@ -225,7 +225,7 @@ func (h *copyHost) freeze() {
 	}
 }
 
-func (h *copyHost) thaw() {
+func (h *agentHost) thaw() {
 	if h.process == nil {
 		return
 	}
@@ -245,20 +245,20 @@ func (h *copyHost) thaw() {
 	close(thawed)
 }
 
-func (p *copyProcess) isKilled() bool {
+func (p *agentProcess) isKilled() bool {
 	p.state.Lock()
 	defer p.state.Unlock()
 	return p.killed
 }
 
-func (p *copyProcess) isFrozen() bool {
+func (p *agentProcess) isFrozen() bool {
 	p.state.Lock()
 	defer p.state.Unlock()
 	return p.thawed != nil
 }
 
 // proceed waits while the machine is frozen, and fails if the process is gone.
-func (p *copyProcess) proceed() error {
+func (p *agentProcess) proceed() error {
 	p.state.Lock()
 	thawed := p.thawed
 	p.state.Unlock()
@@ -272,7 +272,7 @@ func (p *copyProcess) proceed() error {
 }
 
 // Directories implements primary.Machine.
-func (p *copyProcess) Directories() (list []primary.Directory, _ error) {
+func (p *agentProcess) Directories() (list []primary.Directory, _ error) {
 	if err := p.disk.wait(p.life); err != nil {
 		return nil, err
 	}
@@ -288,7 +288,7 @@ func (p *copyProcess) Directories() (list []primary.Directory, _ error) {
 	return list, nil
 }
 
-func (h *copyHost) directory(id string) *directory {
+func (h *agentHost) directory(id string) *directory {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if i := slices.IndexFunc(h.directories, func(d *directory) bool { return d.id == id }); i >= 0 {
@@ -298,18 +298,18 @@ func (h *copyHost) directory(id string) *directory {
 }
 
 // HasHeldDatabase implements primary.Machine.
-func (p *copyProcess) HasHeldDatabase() bool { return true }
+func (p *agentProcess) HasHeldDatabase() bool { return true }
 
 // Check implements primary.Machine.
-func (p *copyProcess) Check(context.Context, *pageapi.Client) error { return p.begin(stepCheck) }
+func (p *agentProcess) Check(context.Context, *pageapi.Client) error { return p.begin(stepCheck) }
 
-// Seed implements primary.Machine. No copy has the option that needs it.
-func (p *copyProcess) Seed(context.Context, string) (primary.Seed, error) {
+// Seed implements primary.Machine. No agent has the option that needs it.
+func (p *agentProcess) Seed(context.Context, string) (primary.Seed, error) {
 	return nil, errors.ErrUnsupported
 }
 
 // Deliver implements primary.Machine. A simulated server has no files to pass on.
-func (p *copyProcess) Deliver(_ context.Context, id string) (pg.LSN, error) {
+func (p *agentProcess) Deliver(_ context.Context, id string) (pg.LSN, error) {
 	d := p.directory(id)
 	if err := p.begin(stepDeliver); err != nil || d == nil {
 		return 0, err
@@ -318,7 +318,7 @@ func (p *copyProcess) Deliver(_ context.Context, id string) (pg.LSN, error) {
 }
 
 // Retire implements primary.Machine.
-func (p *copyProcess) Retire(_ context.Context, id string) error {
+func (p *agentProcess) Retire(_ context.Context, id string) error {
 	p.unmount()
 	time.Sleep(time.Second) // for the disk
 	d := p.directory(id)
@@ -330,8 +330,8 @@ func (p *copyProcess) Retire(_ context.Context, id string) error {
 }
 
 // Reach implements primary.Machine.
-func (p *copyProcess) Reach(ctx context.Context, pages *pageapi.Client, at pageapi.Position) (pageapi.Position, error) {
-	p.managed.checkMayFence(p.copyHost)
+func (p *agentProcess) Reach(ctx context.Context, pages *pageapi.Client, at pageapi.Position) (pageapi.Position, error) {
+	p.managed.checkMayFence(p.agentHost)
 	ctx, cancel := context.WithTimeout(ctx, commandTimeout)
 	defer cancel()
 	_, err := pages.Snapshot(ctx, at)
@@ -339,7 +339,7 @@ func (p *copyProcess) Reach(ctx context.Context, pages *pageapi.Client, at pagea
 }
 
 // Write implements primary.Machine.
-func (p *copyProcess) Write(ctx context.Context, command *takeover.TakeOver, mountID string, at pageapi.Position) error {
+func (p *agentProcess) Write(ctx context.Context, command *takeover.TakeOver, mountID string, at pageapi.Position) error {
 	m := p.managed
 	t := &takeOver{source: m.source, id: command.ID, ip: p.ip, fence: command.Fence}
 	if command.HasTarget {
@@ -353,7 +353,7 @@ func (p *copyProcess) Write(ctx context.Context, command *takeover.TakeOver, mou
 	if err := p.begin(stepWrite); err != nil {
 		return err
 	}
-	d := &directory{takeOver: t, host: p.copyHost, forced: m.isForced(command.Order), secret: mountID}
+	d := &directory{takeOver: t, host: p.agentHost, forced: m.isForced(command.Order), secret: mountID}
 	t.successor = t.newSuccessor(newAddress)
 	t.successor.Mount(p.checkClient)
 	m.source.servers.add(t.successor)
@@ -365,14 +365,14 @@ func (p *copyProcess) Write(ctx context.Context, command *takeover.TakeOver, mou
 }
 
 // checkClient requires that only its own machine connects to a server. It may run in any goroutine.
-func (h *copyHost) checkClient(client net.Addr) {
+func (h *agentHost) checkClient(client net.Addr) {
 	if !strings.HasPrefix(client.String(), h.ip+":") {
 		h.managed.source.w.failf("%s has connected to the server of %s", client, h.name)
 	}
 }
 
 // Start implements primary.Machine.
-func (p *copyProcess) Start(_ context.Context, id string) (primary.Server, error) {
+func (p *agentProcess) Start(_ context.Context, id string) (primary.Server, error) {
 	if err := p.begin(stepStart); err != nil {
 		return nil, err
 	}
@@ -397,7 +397,7 @@ func (p *copyProcess) Start(_ context.Context, id string) (primary.Server, error
 	d.sealed.Store(0)
 	d.mayLag.Store(false)
 	ctx, cancel := context.WithCancel(d.source.w.ctx)
-	server := &copyServer{process: p, directory: d, mount: mount, running: ctx, interrupt: cancel}
+	server := &agentServer{process: p, directory: d, mount: mount, running: ctx, interrupt: cancel}
 	server.started = make(chan struct{})
 	server.exited = make(chan struct{})
 	p.server = server
@@ -406,7 +406,7 @@ func (p *copyProcess) Start(_ context.Context, id string) (primary.Server, error
 }
 
 // open returns a directory that must exist, once the machine is not frozen and its disk answers.
-func (p *copyProcess) open(id string) (*directory, error) {
+func (p *agentProcess) open(id string) (*directory, error) {
 	if err := p.useDisk(); err != nil {
 		return nil, err
 	}
@@ -418,7 +418,7 @@ func (p *copyProcess) open(id string) (*directory, error) {
 }
 
 // mount sends the WAL of a directory until p.unmount is called.
-func (p *copyProcess) mount(d *directory) (*copyMount, error) {
+func (p *agentProcess) mount(d *directory) (*agentMount, error) {
 	client, err := p.connect()
 	if err != nil {
 		return nil, err
@@ -439,7 +439,7 @@ func (p *copyProcess) mount(d *directory) (*copyMount, error) {
 }
 
 // DeliverWAL implements primary.Machine.
-func (p *copyProcess) DeliverWAL(ctx context.Context, pages *pageapi.Client, id string) error {
+func (p *agentProcess) DeliverWAL(ctx context.Context, pages *pageapi.Client, id string) error {
 	d, err := p.open(id)
 	if err != nil {
 		return err
@@ -448,7 +448,7 @@ func (p *copyProcess) DeliverWAL(ctx context.Context, pages *pageapi.Client, id 
 }
 
 // Remove implements primary.Machine.
-func (p *copyProcess) Remove(_ context.Context, id string) error {
+func (p *agentProcess) Remove(_ context.Context, id string) error {
 	if err := p.begin(stepRemove); err != nil {
 		return err
 	}
@@ -462,6 +462,6 @@ func (p *copyProcess) Remove(_ context.Context, id string) error {
 }
 
 // lateness returns how much later than it should a slow clock pauses the server.
-func (h *copyHost) lateness() time.Duration {
+func (h *agentHost) lateness() time.Duration {
 	return primary.DefaultPeriod * time.Duration(h.slowBy.Load()) / 100
 }

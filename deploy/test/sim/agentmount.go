@@ -18,9 +18,9 @@ import (
 	"everpage/wal/stream"
 )
 
-// copyMount sends the WAL of a directory. It outlasts its server, and is not paused with that.
-type copyMount struct {
-	process   *copyProcess
+// agentMount sends the WAL of a directory. It outlasts its server, and is not paused with that.
+type agentMount struct {
+	process   *agentProcess
 	directory *directory
 	sender    *walsender.Sender
 	tap       *walTap
@@ -29,8 +29,8 @@ type copyMount struct {
 	stopSending context.CancelFunc // nil if it only delivers
 }
 
-func (p *copyProcess) newMount(d *directory, client *pageapi.Client) *copyMount {
-	m := &copyMount{process: p, directory: d, tap: newWALTap(client, d, p.nodes)}
+func (p *agentProcess) newMount(d *directory, client *pageapi.Client) *agentMount {
+	m := &agentMount{process: p, directory: d, tap: newWALTap(client, d, p.nodes)}
 	history := d.successor.History()
 	m.sender = walsender.New(walsender.Options{
 		Hello: walproto.Hello{Source: client.Source(), Secret: d.secret, Timeline: history.Timeline, History: history.Format()},
@@ -40,7 +40,7 @@ func (p *copyProcess) newMount(d *directory, client *pageapi.Client) *copyMount 
 	return m
 }
 
-func (m *copyMount) markFollowed(cluster string) error {
+func (m *agentMount) markFollowed(cluster string) error {
 	if err := m.process.proceed(); err != nil {
 		return err
 	}
@@ -49,7 +49,7 @@ func (m *copyMount) markFollowed(cluster string) error {
 }
 
 // answer logs in to the server from its own machine.
-func (m *copyMount) answer(ctx context.Context, question json.RawMessage) (json.RawMessage, error) {
+func (m *agentMount) answer(ctx context.Context, question json.RawMessage) (json.RawMessage, error) {
 	if running := m.process.currentServer(); running != nil {
 		if err := running.postmaster.wait(ctx); err != nil {
 			return nil, err
@@ -67,7 +67,7 @@ func (m *copyMount) answer(ctx context.Context, question json.RawMessage) (json.
 }
 
 // serve waits until the mount can answer a request.
-func (m *copyMount) serve(ctx context.Context) error {
+func (m *agentMount) serve(ctx context.Context) error {
 	if err := m.requests.wait(ctx); err != nil {
 		return err
 	}
@@ -75,7 +75,7 @@ func (m *copyMount) serve(ctx context.Context) error {
 }
 
 // flush is fdatasync. It returns once the nodes have the WAL that the server has written so far, and lets those commits return.
-func (m *copyMount) flush(ctx context.Context) (pg.LSN, error) {
+func (m *agentMount) flush(ctx context.Context) (pg.LSN, error) {
 	if err := m.serve(ctx); err != nil {
 		return 0, err
 	}
@@ -92,7 +92,7 @@ func (m *copyMount) flush(ctx context.Context) (pg.LSN, error) {
 }
 
 // deliver runs the sender until a node has all WAL.
-func (m *copyMount) deliver(ctx context.Context) error {
+func (m *agentMount) deliver(ctx context.Context) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	var sending sync.WaitGroup
 	defer sending.Wait()

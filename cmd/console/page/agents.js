@@ -1,11 +1,11 @@
-// The copies of "everpage primary": the holder of the primary lock, the spares, and the last failover.
+// The agents of "everpage primary": the holder of the primary lock, the spares, and the last failover.
 import { h, put, stamp, table } from './dom.js';
 import { sign } from './sign.js';
 
-export function copies() {
-  const list = table('Primary and spares', ['Copy', 'Role', 'Address', 'State'], []);
+export function agents() {
+  const list = table('Primary and spares', ['Agent', 'Role', 'Address', 'State'], []);
   const notes = h('div', {});
-  const section = h('section', { class: 'copies', hidden: true }, h('h2', {}, 'Primary and spares'), list, notes);
+  const section = h('section', { class: 'agents', hidden: true }, h('h2', {}, 'Primary and spares'), list, notes);
   return {
     section,
     show({ managed_primary: managed }) {
@@ -27,7 +27,7 @@ function rowsOf({ holder, spares }) {
 
 function notesOf({ holder, refusal, synchronous_standby_names: quorum, last_failover: last }) {
   return [
-    !holder && 'No copy has the primary lock.',
+    !holder && 'No agent has the primary lock.',
     refusal && `A failover would be refused: ${refusal}.`,
     quorum && `Commits wait for ${quorum}.`,
     last && `The last failover was at ${stamp(Date.parse(last.time) / 1000)}, after ${last.planned ? 'a shutdown' : 'a failure'}, from ${last.from} to ${last.to}.`,

@@ -6,51 +6,51 @@ import "fmt"
 
 // manage hands the default source over. Its primary then gets no command of an operator, but orders to fail over.
 func (g *generator) manage() {
-	g.copies = choose(g, 1, 2, 2, 2, 3)
-	g.add("manage copies=%d", g.copies)
+	g.agents = choose(g, 1, 2, 2, 2, 3)
+	g.add("manage agents=%d", g.agents)
 }
 
-func (g *generator) isManaged(source string) bool { return g.copies > 0 && source == "" }
+func (g *generator) isManaged(source string) bool { return g.agents > 0 && source == "" }
 
-func (g *generator) someCopies() string {
-	return choose(g, "holder", "holder", "holder", "holder", "spares", "copies", fmt.Sprint("copy", 1+g.IntN(g.copies)))
+func (g *generator) someAgents() string {
+	return choose(g, "holder", "holder", "holder", "holder", "spares", "agents", fmt.Sprint("agent", 1+g.IntN(g.agents)))
 }
 
-// copyFault mostly lets the failover begin, so that the next events meet it.
-func (g *generator) copyFault() {
-	copies := g.someCopies()
+// agentFault mostly lets the failover begin, so that the next events meet it.
+func (g *generator) agentFault() {
+	agents := g.someAgents()
 	switch g.IntN(16) {
 	case 0, 1:
 		g.add("crash-server holder")
 	case 2:
-		g.add("freeze %s", copies)
+		g.add("freeze %s", agents)
 	case 3:
-		g.add("drift %s by=%d", copies, choose(g, 5, 10, 50, 300))
-		g.cutCopy(copies)
+		g.add("drift %s by=%d", agents, choose(g, 5, 10, 50, 300))
+		g.cutAgent(agents)
 	case 4, 5:
-		g.cutCopy(copies)
+		g.cutAgent(agents)
 	case 6:
 		g.add("try fail-over%s", choose(g, "", "", "", " force", " target", " to=spare"))
 	case 7, 8, 9, 10:
-		g.add("hang %s %s", copies, g.someHang())
+		g.add("hang %s %s", agents, g.someHang())
 	default:
-		g.add("%s %s", choose(g, "stop-copy", "stop-copy", "kill-copy", "crash-copy", "lose-copy"), copies)
+		g.add("%s %s", choose(g, "stop-agent", "stop-agent", "kill-agent", "crash-agent", "lose-agent"), agents)
 	}
 	g.add("wait %s", choose(g, "15ms", "300ms", "2s", "9s", "10300ms", "12s", "25s"))
 	if g.oneIn(2) {
-		g.add("mend-copies")
+		g.add("mend-agents")
 	}
 }
 
-func (g *generator) cutCopy(copies string) {
+func (g *generator) cutAgent(agents string) {
 	nodes := choose(g, "all", "all", g.node(), g.node()+","+g.node())
 	switch g.IntN(4) {
 	case 0:
-		g.add("block %s %s", copies, nodes)
+		g.add("block %s %s", agents, nodes)
 	case 1:
-		g.add("block %s %s", nodes, copies)
+		g.add("block %s %s", nodes, agents)
 	default:
-		g.add("partition %s %s", copies, nodes)
+		g.add("partition %s %s", agents, nodes)
 	}
 }
 
@@ -62,14 +62,14 @@ func (g *generator) minority() {
 		g.add("crash %s", g.node())
 	}
 	for range 1 + g.IntN(4) {
-		g.copyFault()
+		g.agentFault()
 	}
 	g.add("mend-network")
-	g.add("mend-copies")
+	g.add("mend-agents")
 	g.add("await-commit 3m")
-	g.add("crash-copy holder")
-	if g.copies == 1 {
-		g.add("mend-copies")
+	g.add("crash-agent holder")
+	if g.agents == 1 {
+		g.add("mend-agents")
 	}
 	g.add("await-commit 3m")
 }
@@ -83,17 +83,17 @@ func (g *generator) damageSpool() {
 	damaged, lagging, other := nodes[0]+1, nodes[1]+1, nodes[2]+1
 	g.add("heal")
 	g.add("busy")
-	g.add("partition node%d all,copies", lagging)
+	g.add("partition node%d all,agents", lagging)
 	g.add("commit %d", choose(g, 3, 30))
 	g.add("wait %s", choose(g, "15ms", "300ms", "6s"))
 	if !g.oneIn(3) {
-		g.add("%s holder", choose(g, "crash-copy", "kill-copy", "lose-copy"))
+		g.add("%s holder", choose(g, "crash-agent", "kill-agent", "lose-agent"))
 		g.add("crash node%d", other)
 	}
 	g.add("damage-spool node%d how=%s", damaged, choose(g, "truncate", "truncate", "corrupt", "delete"))
 	g.add("mend-network")
 	g.add("start node%d", damaged)
-	g.add("mend-copies")
+	g.add("mend-agents")
 	g.add("wait %s", choose(g, "2s", "25s", "25s"))
 	g.turmoil()
 }
@@ -106,9 +106,9 @@ func (g *generator) loseTwoMembers() {
 	g.add("wait 6m")
 	g.add("crash member")
 	g.add("await-commit 3m")
-	g.copyFault()
+	g.agentFault()
 	g.add("mend-network")
-	g.add("mend-copies")
+	g.add("mend-agents")
 	g.add("await-commit 3m")
 }
 
@@ -119,13 +119,13 @@ func (g *generator) missFailovers() {
 	g.add("try backup")
 	g.add("store all hangs")
 	for range 1 + g.IntN(3) {
-		g.copyFault()
+		g.agentFault()
 		g.add("mend-network")
-		g.add("mend-copies")
+		g.add("mend-agents")
 		g.add("await-commit 3m")
 	}
 	if g.oneIn(2) {
-		g.copyFault()
+		g.agentFault()
 	}
 	g.add("recover")
 	switch g.IntN(4) {
@@ -135,7 +135,7 @@ func (g *generator) missFailovers() {
 	case 1:
 		g.add("store all hangs")
 		g.add("wait 30s")
-		g.copyFault()
+		g.agentFault()
 		g.add("wait 20s")
 		g.add("recover")
 	}

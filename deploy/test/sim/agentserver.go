@@ -1,6 +1,6 @@
 package sim
 
-// This file has the server that a copy of "everpage primary" supervises.
+// This file has the server that an agent of "everpage primary" supervises.
 
 import (
 	"context"
@@ -32,11 +32,11 @@ const (
 	serverStopping
 )
 
-// copyServer is one run of a directory's server. It implements primary.Server.
-type copyServer struct {
-	process   *copyProcess
+// agentServer is one run of a directory's server. It implements primary.Server.
+type agentServer struct {
+	process   *agentProcess
 	directory *directory
-	mount     *copyMount
+	mount     *agentMount
 	running   context.Context    // ends with its sessions
 	interrupt context.CancelFunc // ends running
 	started   chan struct{}
@@ -52,7 +52,7 @@ type copyServer struct {
 }
 
 // run flushes whatever the server writes, until that exits. It does so if a flush fails, and after that of its shutdown checkpoint.
-func (s *copyServer) run(ctx context.Context) {
+func (s *agentServer) run(ctx context.Context) {
 	defer s.exit()
 	for {
 		flushed, err := s.mount.flush(ctx)
@@ -72,7 +72,7 @@ func (s *copyServer) run(ctx context.Context) {
 }
 
 // noteFlush reports whether a flush has completed the shutdown.
-func (s *copyServer) noteFlush(flushed pg.LSN) (isLast bool) {
+func (s *agentServer) noteFlush(flushed pg.LSN) (isLast bool) {
 	defer s.apply()
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -89,7 +89,7 @@ func (s *copyServer) noteFlush(flushed pg.LSN) (isLast bool) {
 }
 
 // Pause implements primary.Server.
-func (s *copyServer) Pause() {
+func (s *agentServer) Pause() {
 	if s.process.proceed() != nil {
 		return
 	}
@@ -102,13 +102,13 @@ func (s *copyServer) Pause() {
 }
 
 // Continue implements primary.Server.
-func (s *copyServer) Continue() {
+func (s *agentServer) Continue() {
 	if s.process.proceed() == nil {
 		s.setPause(time.Time{})
 	}
 }
 
-func (s *copyServer) setPause(at time.Time) {
+func (s *agentServer) setPause(at time.Time) {
 	s.mu.Lock()
 	s.pauseAt = at
 	s.mu.Unlock()
@@ -121,7 +121,7 @@ func (s *copyServer) setPause(at time.Time) {
 }
 
 // apply pauses the server if the command has done so, its machine is frozen, or it is starting. Otherwise it lets it continue.
-func (s *copyServer) apply() {
+func (s *agentServer) apply() {
 	isFrozen := s.process.isFrozen()
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -138,7 +138,7 @@ func (s *copyServer) apply() {
 }
 
 // ShutDown implements primary.Server. A server that is still starting writes no checkpoint.
-func (s *copyServer) ShutDown() {
+func (s *agentServer) ShutDown() {
 	if s.process.proceed() != nil {
 		return
 	}
@@ -157,14 +157,14 @@ func (s *copyServer) ShutDown() {
 	})
 }
 
-func (s *copyServer) handleShutdown() {
+func (s *agentServer) handleShutdown() {
 	if !s.beginShutdown() {
 		s.exit()
 	}
 	s.apply()
 }
 
-func (s *copyServer) beginShutdown() bool {
+func (s *agentServer) beginShutdown() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.hasEnded() || s.phase != serverServing {
@@ -177,14 +177,14 @@ func (s *copyServer) beginShutdown() bool {
 }
 
 // Kill implements primary.Server.
-func (s *copyServer) Kill() {
+func (s *agentServer) Kill() {
 	if s.process.proceed() == nil {
 		s.exit()
 	}
 }
 
 // exit ends its sessions. Its processes may linger.
-func (s *copyServer) exit() {
+func (s *agentServer) exit() {
 	s.process.managed.checkMayEnd(s)
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -198,7 +198,7 @@ func (s *copyServer) exit() {
 }
 
 // linger closes s.exited once no process waits for anything. A wait fails only with the machine, which ends them too.
-func (s *copyServer) linger() {
+func (s *agentServer) linger() {
 	defer close(s.exited)
 	life := s.process.life
 	if s.postmaster.isOn() {
@@ -211,7 +211,7 @@ func (s *copyServer) linger() {
 }
 
 // Abort implements primary.Server.
-func (s *copyServer) Abort() {
+func (s *agentServer) Abort() {
 	if s.process.proceed() == nil {
 		s.mount.stopSending()
 		s.mount.requests.end()
@@ -219,12 +219,12 @@ func (s *copyServer) Abort() {
 }
 
 // Exited implements primary.Server.
-func (s *copyServer) Exited() <-chan struct{} { return s.exited }
+func (s *agentServer) Exited() <-chan struct{} { return s.exited }
 
-func (s *copyServer) hasEnded() bool { return s.running.Err() != nil }
+func (s *agentServer) hasEnded() bool { return s.running.Err() != nil }
 
 // Probe implements primary.Server. A part is silent while one that it depends on hangs.
-func (s *copyServer) Probe(ctx context.Context, part primary.Part) error {
+func (s *agentServer) Probe(ctx context.Context, part primary.Part) error {
 	if err := s.process.useDisk(); err != nil || part == primary.PartDisk {
 		return err
 	}
@@ -238,19 +238,19 @@ func (s *copyServer) Probe(ctx context.Context, part primary.Part) error {
 }
 
 // Certify implements primary.Server.
-func (s *copyServer) Certify(context.Context, *pageapi.Client, []string) error {
+func (s *agentServer) Certify(context.Context, *pageapi.Client, []string) error {
 	return s.process.useDisk()
 }
 
 // Started implements primary.Server.
-func (s *copyServer) Started() <-chan struct{} { return s.started }
+func (s *agentServer) Started() <-chan struct{} { return s.started }
 
 // IsOpen implements primary.Server.
-func (s *copyServer) IsOpen() bool {
+func (s *agentServer) IsOpen() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.phase != serverStarting && !s.hasEnded()
 }
 
 // Reload implements primary.Server.
-func (s *copyServer) Reload() {}
+func (s *agentServer) Reload() {}
