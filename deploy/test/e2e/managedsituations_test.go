@@ -244,7 +244,7 @@ func TestPrimaryWithWrongSettings_Slow(t *testing.T) {
 func TestCreationOnNewNodes_Slow(t *testing.T) {
 	t.Parallel()
 	m := newManaged(t, 3)
-	spare, creator := m.newAgent(), m.newCopy()
+	spare, creator := m.newAgent(), m.newAgent()
 	noError(t, spare.Start())
 	m.awaitLog(spare, "an agent with --create")
 	m.createOn(creator)
@@ -304,7 +304,7 @@ func TestCreationIsGuarded_Slow(t *testing.T) {
 	m := newManaged(t, 1)
 	m.nodes[0] = m.nodes[0].Source("shop")
 	m.makeToken()
-	interrupted, c := m.newAgent(), m.newCopy()
+	interrupted, c := m.newAgent(), m.newAgent()
 	noError(t, c.Start())
 	m.awaitLog(c, "an agent with --create")
 	noError(t, c.Stop())

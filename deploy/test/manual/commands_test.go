@@ -72,9 +72,9 @@ func TestCommandsExist(t *testing.T) {
 		}
 	}
 	for _, p := range allPages(t) {
-		isGuide := isInSequence(pageName(p.path))
+		isGuide := isUserPage(p.path) && !manual.isTestedElsewhere(p.path, "")
 		for _, code := range p.code() {
-			if slices.Contains(aliases, code) && p.path == "docs/reference/configuration.md" {
+			if slices.Contains(aliases, code) && p.path == "docs/reference/settings.md" {
 				continue
 			}
 			code = quoted.ReplaceAllString(code, "STRING")

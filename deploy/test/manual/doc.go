@@ -2,9 +2,9 @@
 //
 // TestREADME and TestGuides_Slow run the shell blocks of the README and of the guides in docs/ as they are written, on
 // the machines that they name. A machine is a set of Linux namespaces with its own address, processes, /etc and
-// /var/lib (see testdata/machine.sh), so the tests need root. Within each of the "sequences", a page runs on the state
-// that the previous one left. With -v the tests print every command and its output, and -last-guide stops
-// the guides early. TestTutorial_Slow runs the tutorial as root, as an ordinary user, and without FUSE and namespaces.
+// /var/lib (see testdata/machine.sh), so the tests need root. Each subject of the manual has a file that says which
+// sections run in which sequence. Within a sequence, a section runs on the state that the previous one left. With -v the
+// tests print every command and its output.
 //
 // Two kinds of fenced block are run:
 //
@@ -20,9 +20,8 @@
 // The test departs from the text in three ways: the values in "examples" are replaced, testdata/systemctl and
 // testdata/apt stand in for systemd and the package, and scp copies between the machines without SSH.
 //
-// A block that cannot run must be listed in "notRun". TestCommandsExist still checks its everpage commands and flags,
+// A block that cannot run must be listed in its subject. TestCommandsExist still checks its everpage commands and flags,
 // as it does those in the text and on all other pages.
 //
-// The remaining tests need no server. They check links, file names, make targets, quoted messages and the length of
-// pages.
+// The remaining tests need no server. They check links, file names, make targets and quoted messages.
 package manual

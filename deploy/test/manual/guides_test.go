@@ -18,18 +18,7 @@ import (
 	"everpage/deploy/test/s3test"
 )
 
-var (
-	patience  = flag.Duration("patience", 3*time.Minute, "how long a command of the guides may take to succeed")
-	lastGuide = flag.String("last-guide", "", "stop after this guide, such as accidents")
-)
-
-// notRun lists the shell blocks that cannot run, by the beginning of their first line.
-var notRun = []string{
-	"everpage restore /srv/copy --from-",    // needs the nodes' credentials; see TestRestoreFromStore_Slow
-	"git clone URL ",                        // the release check runs its targets
-	"everpage serve --data /srv/everpage2 ", // the guides' nodes are on separate machines
-	"everpage rescue --schema shop.sales ",  // the database has no such schema
-}
+var patience = flag.Duration("patience", 3*time.Minute, "how long a command of the guides may take to succeed")
 
 // examples are the values in the guides' commands that the test replaces.
 type examples struct {
@@ -65,70 +54,6 @@ var addStore = []command{
 	{prompt: "node1#", text: `printf '%s\n' 'listen: 10.0.0.5:5430' 'store: file:///srv/store' >>/etc/everpage/everpage.yaml`},
 	{prompt: "node1#", text: "systemctl restart everpage"},
 	{prompt: "node1#", text: "everpage node list", output: []string{"node1 ... streaming ..."}},
-}
-
-// situations bring about what a section assumes, before its first block runs.
-var situations = map[string][]command{
-	"README.md#replace-a-lost-primary": {
-		{prompt: "db#", text: "pg_ctlcluster 15 main stop -m immediate; rm -r /var/lib/postgresql/15/main"},
-	},
-	"docs/reference/sql.md#connect": { // instead of typing the passwords
-		{prompt: "node1#", text: "umask 077; echo '*:*:*:app:app-secret' >>.pgpass; echo '*:*:*:replicator:secret' >>.pgpass"},
-	},
-	"docs/reference/sources.md#attach-a-second-server": {
-		{prompt: "db#", text: "pg_createcluster 15 billing --port 5433 --start -o listen_addresses='*' -- --no-sync"},
-		{prompt: "db$", text: `psql -p 5433 -c "CREATE ROLE replicator SUPERUSER REPLICATION LOGIN PASSWORD 'secret'" -c "CREATE ROLE clerk LOGIN PASSWORD 'clerk-secret'" ` +
-			`-c "CREATE TABLE invoices AS SELECT generate_series(1, 20) id; GRANT SELECT ON invoices TO clerk"`},
-		{prompt: "db$", text: "printf 'host %s all 10.0.0.0/24 scram-sha-256\\n' replication all >>/etc/postgresql/15/billing/pg_hba.conf; pg_ctlcluster 15 billing reload"},
-		{prompt: "node1#", text: "umask 077; echo '*:*:*:clerk:clerk-secret' >>.pgpass"},
-	},
-	"docs/branches.md#start-the-sql-endpoint": { // as docs/cluster.md does
-		{prompt: "node1#", text: "echo 'listen: 10.0.0.5:5430' >>/etc/everpage/everpage.yaml; systemctl restart everpage"},
-	},
-	"docs/restores.md#prepare-the-machine": {
-		{prompt: "node1#", text: "echo 'listen: 10.0.0.5:5430' >>/etc/everpage/everpage.yaml; systemctl restart everpage"},
-	},
-	"docs/lost-primary.md#1-stop-the-old-primary": { // so the new primary commits only if the node follows it
-		{prompt: "db$", text: `psql -c "ALTER SYSTEM SET synchronous_standby_names = node1"; pg_ctlcluster 15 main restart; psql -c 'CREATE TABLE last ()'`},
-	},
-	"docs/small-primary.md#create-a-database": addStore,
-	"docs/reference/small-disks.md#prepare":   addStore,
-	"docs/reference/small-disks.md#move": { // db2 is prepared as db was
-		{prompt: "node1#", text: "scp primary.pem db2:/etc/everpage/client.pem"},
-		{prompt: "node1#", text: "scp take-over.pem db2:take-over.pem"},
-		{prompt: "db2#", text: "export EVERPAGE_SERVER=10.0.0.5:5430 EVERPAGE_TLS_CERT=/etc/everpage/client.pem"},
-		{prompt: "db2#", text: "systemctl enable --now everpage-clones"},
-	},
-	"docs/branches.md#mask-personal-data": {
-		{prompt: "db$", text: `psql shop -c "SET ROLE app; CREATE TABLE customers AS SELECT id, 'buyer' || id || '@mail.example' AS email FROM generate_series(1, 50) id; ` +
-			`CREATE TABLE sign_ins AS SELECT to_jsonb(customers) AS claims FROM customers"`},
-	},
-	"docs/branches.md#create-and-use-a-branch": {
-		{prompt: "node1#", text: "timeout 60 sh -c 'until pg_isready -q -h 10.0.0.5 -p 5433; do sleep 0.1; done'"},
-	},
-	"docs/reference/cluster.md#join-with-a-node-that-has-already-run": {
-		{prompt: "node1#", text: "echo 'listen: 10.0.0.5:5430' >>/etc/everpage/everpage.yaml; systemctl restart everpage"},
-	},
-	"docs/reference/cluster.md#replicas-and-placement": { // node3 joins as node2 did
-		{prompt: "node1#", text: "everpage node token >token"},
-		{prompt: "node1#", text: "scp token node3:/etc/everpage/token"},
-		{prompt: "node3#", text: "systemctl stop everpage; find /var/lib/everpage -mindepth 1 -delete"},
-		{prompt: "node3#", text: `printf '%s\n' 'node: node3' 'listen: 10.0.0.7:5430' 'join: 10.0.0.5:5430' ` +
-			`'token-file: /etc/everpage/token' >>/etc/everpage/everpage.yaml; systemctl start everpage`},
-		{prompt: "node1#", text: "everpage node list", output: []string{
-			"node2 10.0.0.6:5430 active voter 64 0 streaming ...",
-			"node3 10.0.0.7:5430 active voter 64 0 streaming ...",
-		}},
-	},
-	"docs/reference/second-copy.md#update-it-every-hour": {
-		{prompt: "s3#", text: "mkdir /srv/data/second"},
-	},
-	"docs/troubleshooting.md#a-majority-of-nodes-is-lost": {
-		{prompt: "node1#", text: "systemctl stop everpage"},
-	},
-	"docs/troubleshooting.md#all-nodes-are-lost": {
-		{prompt: "node2#", text: "everpage backup now; systemctl stop everpage"},
-	},
 }
 
 var (
@@ -167,7 +92,7 @@ func (r *reader) follow(path string, anchors ...string) {
 		}
 		if section != b.anchor {
 			section = b.anchor
-			for _, c := range situations[path+"#"+section] {
+			for _, c := range manual.situations[path+"#"+section] {
 				if out, err := r.execute(c); err != nil {
 					t.Fatalf("before %s#%s: %s %s: %v\n%s", path, section, c.prompt, c.text, err, out)
 				}
@@ -328,25 +253,10 @@ EOF`)
 	r.must("db$", "psql -c 'SELECT pg_reload_conf()'")
 }
 
-// The tutorial creates its own server and data, so it starts on an empty machine.
-func TestTutorial_Slow(t *testing.T) {
-	bin := machinePrograms(t)
-	for _, name := range []string{"root", "rootless", "container"} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			r := newBareReader(t, bin, "node1")
-			r.noDoctor = true
-			r.rootless = name == "rootless"
-			r.unprivileged = name == "container"
-			r.follow("docs/tutorial.md")
-		})
-	}
-}
-
 func TestGuides_Slow(t *testing.T) {
 	bin := machinePrograms(t)
 
-	for _, s := range sequences {
+	for _, s := range manual.sequences {
 		t.Run(s.name, func(t *testing.T) {
 			t.Parallel()
 			r := newReader(t, bin, append([]string{"db", "db2"}, s.nodes...)...)
@@ -360,11 +270,9 @@ func TestGuides_Slow(t *testing.T) {
 			r.examples.time = time.Now().UTC().Format("2006-01-02 15:04:05.000000")
 			// A time means the position before the next commit, which must not be that of the first accident.
 			r.must("db$", "psql -c 'SELECT pg_current_xact_id()'")
-			for _, name := range s.pages {
-				r.follow("docs/" + name + ".md")
-				if name == *lastGuide {
-					break
-				}
+			for _, step := range s.steps {
+				pathAndAnchor := strings.Split(step, "#")
+				r.follow(pathAndAnchor[0], pathAndAnchor[1:]...)
 			}
 		})
 	}
@@ -406,43 +314,45 @@ func machinePrograms(t *testing.T) string {
 	return bin
 }
 
-// No block of a guide escapes TestGuides_Slow unnoticed, and no page does.
+// No block of a user's page escapes the tests unnoticed.
 func TestEveryBlockIsRunOrExempt(t *testing.T) {
-	paths := []string{"README.md", "docs/tutorial.md"}
-	for _, path := range repositoryFiles(t) {
-		name := pageName(path)
-		switch {
-		case !slices.Contains([]string{"docs", "docs/reference"}, filepath.Dir(path)) || !strings.HasSuffix(path, ".md") || otherPages[name] != "":
-		case isInSequence(name):
-			paths = append(paths, path)
-		default:
-			t.Errorf("%s is in neither sequences nor otherPages", path)
-		}
-	}
 	looksLikeShell := regexp.MustCompile(`^(\$ |(everpage|psql|make|systemctl) )`)
 	exempted := map[string]int{}
-	sections := map[string]bool{}
-	for _, path := range paths {
-		for _, b := range readPage(t, path).blocks {
-			if b.isShell() {
-				sections[path+"#"+b.anchor] = sections[path+"#"+b.anchor] || b.exemption() == ""
-				exempted[b.exemption()]++
-				if _, err := b.commands(); err != nil {
-					t.Errorf("%s: %v", path, err)
+	hasCommands := map[string]bool{}
+	for _, p := range allPages(t) {
+		if !isUserPage(p.path) {
+			continue
+		}
+		for _, b := range p.blocks {
+			if !b.isShell() {
+				if slices.ContainsFunc(b.lines, looksLikeShell.MatchString) || slices.ContainsFunc(b.lines, prompt.MatchString) {
+					t.Errorf("%s:%d: the block would not be run: use sh or console for commands", p.path, b.line)
 				}
-			} else if !slices.Contains([]string{"text", "yaml"}, b.language) ||
-				slices.ContainsFunc(b.lines, looksLikeShell.MatchString) || slices.ContainsFunc(b.lines, prompt.MatchString) {
-				t.Errorf("%s:%d: the block would not be run: use sh or console for commands, text or yaml for anything else", path, b.line)
+				continue
+			}
+			exempted[b.exemption()]++
+			if b.exemption() != "" {
+				continue
+			}
+			hasCommands[p.path+"#"+b.anchor] = true
+			if manual.isTestedElsewhere(p.path, b.anchor) {
+				continue
+			}
+			if !manual.runs(p.path, b.anchor) {
+				t.Errorf("%s:%d: no test runs the section %s", p.path, b.line, b.anchor)
+			}
+			if _, err := b.commands(); err != nil {
+				t.Errorf("%s: %v", p.path, err)
 			}
 		}
 	}
-	for _, prefix := range notRun {
+	for _, prefix := range manual.notRun {
 		if exempted[prefix] != 1 {
 			t.Errorf("notRun lists %q, which begins %d blocks, want 1", prefix, exempted[prefix])
 		}
 	}
-	for section := range situations {
-		if !sections[section] {
+	for section := range manual.situations {
+		if !hasCommands[section] {
 			t.Errorf("situations names %s, which has no block that is run", section)
 		}
 	}

@@ -14,26 +14,6 @@ const (
 	newBackup    = "no copy of the object store's encryption keys|the backup was never verified"
 )
 
-// trueFaults matches the faults that the steps of a page really bring about for a while.
-var trueFaults = map[string][]string{
-	"production":            {detached},
-	"reference/primary":     {detached},
-	"reference/sources":     {detached},
-	"cluster":               {nodeDown, "no longer needed"},
-	"reference/cluster":     {nodeDown, notStreaming},
-	"storage":               {nodeDown, notStreaming, newBackup, "the node has no object store"},
-	"reference/retention":   {nodeDown},
-	"security":              {nodeDown},
-	"restores":              {notStreaming},
-	"reference/failover":    {notStreaming, "no longer needed"},
-	"reference/replicas":    {notStreaming},
-	"lost-primary":          {notStreaming, "a take-over is pending", "no longer needed"},
-	"small-primary":         {detached, newBackup, notStreaming, "a take-over is pending"},
-	"reference/small-disks": {notStreaming, "a take-over is pending", "no longer needed", newBackup},
-	"upgrading":             {nodeDown, notStreaming, "no longer needed"},
-	"troubleshooting":       {nodeDown, notStreaming, "no longer needed", newBackup},
-}
-
 // checkHealth runs doctor right after a command of a guide. It must report no fault that the guide has not caused.
 func (r *reader) checkHealth(path string, c command) {
 	if r.pasted || r.noDoctor || !strings.Contains(c.text, "everpage") || report.MatchString(c.text) {
@@ -49,8 +29,7 @@ func (r *reader) checkHealth(path string, c command) {
 	for _, check := range v.Checks {
 		faults = append(faults, check.Faults...)
 	}
-	page := pageName(path)
-	expected := regexp.MustCompile(strings.Join(append(trueFaults[page], "the disk is nearly full"), "|")) // the test machine's
+	expected := regexp.MustCompile(strings.Join(append([]string{"the disk is nearly full"}, manual.trueFaults[path]...), "|")) // the test machine's
 	for _, f := range faults {
 		if !expected.MatchString(f.Fault) {
 			r.t.Errorf("%s:%d: after %s, doctor reports that %s: %s", path, c.line, c.text, f.Fault, f.Cause)

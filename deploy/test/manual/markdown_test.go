@@ -88,7 +88,7 @@ func (b block) isShell() bool { return b.language == "sh" || b.language == "cons
 
 // exemption returns the entry of notRun that applies to the block, or "".
 func (b block) exemption() string {
-	for _, prefix := range notRun {
+	for _, prefix := range manual.notRun {
 		if len(b.lines) > 0 && strings.HasPrefix(b.lines[0], prefix) {
 			return prefix
 		}
@@ -189,7 +189,7 @@ func allPages(t *testing.T) []page {
 			pages = append(pages, readPage(t, path))
 		}
 	}
-	if len(pages) <= len(otherPages) {
+	if len(pages) < 20 {
 		t.Fatalf("found only %d Markdown files", len(pages))
 	}
 	return pages

@@ -10,6 +10,16 @@ import (
 	"testing"
 )
 
+var readmeSubject = subject{
+	elsewhere: map[string]string{"README.md": "TestREADME and TestLocalClusterOfTheREADME_Slow"},
+	notRun:    []string{"git clone URL "}, // the release check runs its targets
+	situations: map[string][]command{
+		"README.md#replace-a-lost-primary": {
+			{prompt: "db#", text: "pg_ctlcluster 15 main stop -m immediate; rm -r /var/lib/postgresql/15/main"},
+		},
+	},
+}
+
 const localClusterSection = "a-primary-on-a-local-cluster"
 
 // The README's quick start needs nothing but a server as Debian creates it: no database, password or setting.
@@ -138,7 +148,7 @@ func TestLocalClusterOutlastsACrash_Slow(t *testing.T) {
 	r.must("node1#", "test -s /tmp/everpage-cluster/primary.log && deploy/local-cluster.sh stop")
 }
 
-// resumeAfterMove checks that the copy which was stopped last continues. If the other one did, that would be a
+// resumeAfterMove checks that the agent which was stopped last continues. If the other one did, that would be a
 // take-over, which empties unlogged tables.
 func resumeAfterMove(t *testing.T, r *reader) {
 	r.must("node1#", "EVERPAGE_CLUSTER_SCALE=1 deploy/local-cluster.sh start --disk 256MB")

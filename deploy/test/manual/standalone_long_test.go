@@ -105,7 +105,7 @@ func (d *disaster) startMinIO() {
 
 func (d *disaster) startCluster() {
 	d.preparePrimary()
-	for _, c := range situations["docs/reference/sources.md#attach-a-second-server"] {
+	for _, c := range manual.situations["docs/reference/sources.md#attach-a-second-server"] {
 		d.must(c.prompt, c.text)
 	}
 	d.must("node1#", "printf '%s\\n' 'store: "+lockedURL+"' 'store-key-file: "+storeKeys+"' 'archive-every: 1s' 'gc-grace: 2s' "+
