@@ -17,7 +17,7 @@ func newVersion(g *globals) *cobra.Command {
 		Use:   "version",
 		Short: "Print the version",
 		Long: `Print the version, the commit from which this program was built, and the newest data formats that it
-supports. A node refuses to open data in a newer format; see docs/upgrading.md.`,
+supports. A node refuses to open data in a newer format; see docs/operating.md.`,
 		Example: `  everpage version
   everpage version -o json`,
 		Args: cobra.NoArgs,

@@ -8,7 +8,11 @@ import (
 	"everpage/wal"
 )
 
-// Loss is a way in which a transaction destroys data.
+// Loss is a way in which a transaction destroys data. Undos, temporary tables, rewrites and REINDEX are none.
+//
+// Losses are inferred from the WAL alone. So the scratch tables of tools such as pg_repack count as drops, moving an empty
+// table to another tablespace counts as a truncation, and the tuples of TOAST tables count as rows. Drops and truncations
+// are missed once VACUUM FULL has rewritten the system catalogs. A node that replays WAL reports its losses at that time.
 type Loss int
 
 // The losses.

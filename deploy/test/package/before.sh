@@ -5,7 +5,7 @@
 #   before.sh --source VERSION    print the path of its source tree
 #   before.sh --commit VERSION    print its commit
 #
-# VERSION is a release in the table of docs/upgrading.md, or any commit.
+# VERSION is a release in the table of CHANGELOG.md#formats, or any commit.
 set -euo pipefail
 want=binary
 case ${1:-} in --source | --commit)
@@ -15,7 +15,7 @@ case ${1:-} in --source | --commit)
 esac
 release=${1:?usage: before.sh [--source | --commit] VERSION}
 cd "$(dirname "$0")/../../.."
-commit=$(awk -v release="$release" '$1 == "|" && $2 "" == release && $4 ~ /^[0-9a-f]+$/ && length($4) >= 7 { print $4 }' docs/upgrading.md)
+commit=$(awk -v release="$release" '$1 == "|" && $2 "" == release && $4 ~ /^[0-9a-f]+$/ && length($4) >= 7 { print $4 }' CHANGELOG.md)
 commit=${commit:-$release}
 home=$(deploy/postgres/fetch.sh --cache-dir)/releases
 source=$home/source-$release binary=$home/everpage-$release

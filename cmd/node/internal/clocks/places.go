@@ -1,5 +1,9 @@
 // Package clocks limits the harm that a wrong clock can do. It finds the places in a history that a time can mean after
 // the primary's clock has jumped, and it measures the age of history without relying on any wall clock.
+//
+// Wrong clocks make things last longer. A day or month gets its kept point only when both the commit times and the node's
+// clock have passed its end, which after a jump can take a day more, and the horizon waits meanwhile. WAL that a retention
+// keeps by its age expires late while the object store's clock is ahead.
 package clocks
 
 import (

@@ -14,7 +14,9 @@ import (
 	"everpage/wal/stream"
 )
 
-// This file observes a followed standby's own supply of WAL. See docs/reference/monitoring.md.
+// This file observes a followed standby's own supply of WAL. An idle primary and an apply delay are no faults. Its lag is
+// known only with pg_read_all_stats, and only against its own upstream server, which in a cascade may be behind itself.
+// Unless it streams, commands that read the latest state warn, and name the last commit.
 
 const (
 	observeInterval = 10 * time.Second

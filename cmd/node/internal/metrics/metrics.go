@@ -71,7 +71,7 @@ var help = map[string]string{
 	"everpage_archive_lag_bytes":   "WAL that is durable on this node but not yet archived in the object store. Leader only.",
 	"everpage_archive_lag_seconds": "Age of the oldest commit not yet archived in the object store. Leader only.",
 	"everpage_backup_lag_bytes":    "WAL whose page changes are not yet backed up in the object store.",
-	"everpage_backup_lag_seconds":  "Age of the oldest commit whose page changes are not yet backed up in the object store.",
+	"everpage_backup_lag_seconds":  "Age of the oldest commit whose page changes are not yet backed up in the object store. It normally rises to --backup-every.",
 
 	"everpage_backup_stalled_seconds": "Time for which a backup stage (wal, slot or pages) has had pending work and made no progress.",
 	"everpage_object_store_problems":  "Missing capabilities and unsafe settings of the object store; everpage doctor lists them.",
@@ -97,9 +97,9 @@ var help = map[string]string{
 	"everpage_mount_unstored_seconds": "Time for which the object store has lacked a mount's lease or history; otherwise 0.",
 	"everpage_mount_failed":           "1 while a mount reports a lasting failure or pages that differ from the nodes', or has lost the history that it needs.",
 
-	"everpage_mount_space_bytes":       "Disk space of a mount by kind. Absent without --disk.",
+	"everpage_mount_space_bytes":       "Disk space of a mount by kind. The cache fills unused space, so 85 % of the limit is normal. Absent without --disk.",
 	"everpage_mount_free_bytes":        "Free space on the disk of a mount's WAL. Absent without --disk.",
-	"everpage_mount_read_miss_ratio":   "Share of a mount's reads in about the last minute that waited for the nodes. Absent without --disk.",
+	"everpage_mount_read_miss_ratio":   "Share of a mount's reads in about the last minute that waited for the nodes. Reads that the kernel serves from its cache do not count. Absent without --disk.",
 	"everpage_mount_read_miss_seconds": "Mean duration of a mount's reads that waited for the nodes in about the last minute. Absent without --disk.",
 	"everpage_mount_eviction_behind":   "1 for the reason why a mount's eviction is behind, and 0 for the others. Absent without --disk.",
 
