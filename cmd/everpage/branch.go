@@ -269,6 +269,10 @@ func newBranchCreate(g *globals) *cobra.Command {
 branch has a login of its own, which is a superuser unless a developer creates the branch. The
 passwords of all other roles are removed.
 
+NAME can have up to 200 ASCII letters, digits and characters of _-./+@, and starts with a letter.
+Logins and messages use it in lower case, with - for each run of ./+@, and shortened with a hash if
+it exceeds 40 characters. In that form, it must differ from all other branches and sources.
+
 ` + momentHelp + `
 
 --init runs an SQL script in the branch's database before anybody is let in, and again at each

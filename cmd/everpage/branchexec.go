@@ -28,6 +28,9 @@ If the branch cannot be found or used, the command is not run, so it never falls
 server. Variables that would select another server, such as PGHOSTADDR and PGSERVICE, are removed.
 --verify-with changes DATABASE_URL as in "branch url", and sets PGSSLMODE and PGSSLROOTCERT.
 
+A server that the command's own arguments or files name still takes precedence. Your shell expands
+$DATABASE_URL too early, so to pass it as an argument, write: -- sh -c 'migrate "$DATABASE_URL"'
+
 The command replaces this process: it receives the signals, and its exit status is the result.`,
 		Example: `  everpage branch exec dev -- psql
   everpage branch exec pr-17 -- make migrate test`,

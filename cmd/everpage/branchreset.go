@@ -140,6 +140,8 @@ func newBranchRestore(g *globals) *cobra.Command {
 		Short: "Return a branch to an earlier state of its own",
 		Long: `Restore a branch to a target in its own history. Its sessions are terminated; its connection string
 and its children are unaffected. The command prints another that takes the restore back.
+The branch's expiry does not change, and its script does not run again. At most 32 restores can
+build on each other's writes.
 
 ` + momentHelp,
 		Example: `  everpage branch restore pr-17 '10 minutes ago'

@@ -1,4 +1,4 @@
--- An example for "everpage branch create staging --init mask.sql". See docs/reference/masking.md.
+-- An example for "everpage branch create staging --init mask.sql". See docs/reference/branches.md#masking.
 
 -- Disable triggers and rules, which could copy the old values to an audit table or suppress a change. The triggers of
 -- foreign keys stay enabled, so that a masked key cascades.

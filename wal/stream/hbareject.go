@@ -13,6 +13,8 @@ const unknownRules = "rejected_by_the_primary\n"
 
 // dropRejectedHBA keeps the known version of pg_hba.conf and of the files that it refers to if the server rejects the
 // current one. The server then keeps its previous rules, too (load_hba).
+// Without access to pg_hba_file_rules only this package's own check applies, which misses errors in regular expressions
+// and in the options of methods such as ldap.
 func (r *fileReader) dropRejectedHBA(ctx context.Context) error {
 	r.out.RejectedHBA = r.hba.invalid
 	if r.may.hbaRules {

@@ -11,6 +11,7 @@ import (
 
 // Change records that the source itself has begun to sort differently in a locale. Each index keeps the old order until
 // it is rebuilt, which gives it a new file.
+// After an OID wraparound that file can be below LastFile, so the doubt can outlast a REINDEX.
 type Change struct {
 	Locale Locale `json:"locale"` // in canonical form
 	// LastFile is the highest relfilenode in the cluster at the change. Unlike the OID counter, it bounds the older files

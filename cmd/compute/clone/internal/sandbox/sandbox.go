@@ -3,6 +3,9 @@
 // The program starts itself again as a helper (see Main). With namespaces the helper builds a new root, becomes the
 // init process of a PID namespace and starts the server. Without them it restricts itself with seccomp and with
 // Landlock, as far as the kernel allows, and is replaced by the server, unless it has to stay for a Supply.
+//
+// With namespaces, /tmp (1 GB) and /dev/shm are private, in memory, and empty at each start. "pg_ctl" reaches such a
+// server on Linux 5.5 or later. Forbidding symbolic links in the socket directory needs the Landlock of Linux 5.19.
 package sandbox
 
 import (
