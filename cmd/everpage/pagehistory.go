@@ -90,6 +90,9 @@ XID is the transaction that wrote the record, and COMMITTED the time of its comm
 not record its transaction. There is no time for a subtransaction, or for a transaction that has
 not committed.
 
+To list the version at an older kept point, give its --name. A branch lists only its own changes.
+Within a transaction that rewrites a relation, REL still means the old file; use the new one's path.
+
 ` + relHelp,
 		Example: "  everpage page history shop.public.orders 0 --limit 20",
 		Args:    cobra.ExactArgs(2),

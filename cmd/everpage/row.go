@@ -42,6 +42,9 @@ func newRowHistory(g *globals) *cobra.Command {
 VACUUM has removed, and across deletes, TRUNCATE, rewrites and changes of the table's columns. A
 transaction makes at most one version, and none if it left all values as they were.
 
+A row that gets another key counts as deleted and inserted. To follow a row between partitions,
+leave the partition column out. The table is the one that has the name at --to, or last had it.
+
 The columns must identify at most one row at a time. If a B-tree index begins with them, only the
 pages that had the row are read; otherwise all pages of the table are. Write values without quotes,
 or as other commands print them. Times in values are UTC unless they have a zone. The command starts

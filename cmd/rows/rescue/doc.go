@@ -29,4 +29,11 @@
 //	3 was updated                                a conflict: a different row has its key
 //	4 was renumbered to 40                       a conflict: the history shows that it lives on
 //	5 was deleted, and its customer's ID reused  a conflict: it would pass to another customer
+//
+// # Limits
+//
+// Without the later history, the catalogs tell which columns may have been converted (witnesses.go). In another database
+// cluster, every column counts as copied. Newer minor releases of PostgreSQL, such as 15.20, mark all following columns as
+// altered when one changes its type. In an enum that was created again, as from a dump, a label that was renamed and reused
+// looks like an added one.
 package rescue

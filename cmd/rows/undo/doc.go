@@ -1,5 +1,5 @@
 // Package undo describes how committed transactions are reverted while later work stays. The code is in its three
-// stages; this package has the tests that run them together on real servers. See also docs/internals/undo.md.
+// stages; this package has the tests that run them together on real servers. See also docs/internals/rows.md.
 //
 //	plan    history in, a plan out       what the transactions did, and what others have done to the same rows since
 //	apply   a plan and a destination in  one SQL transaction that locks, finds conflicts, writes and verifies

@@ -1,5 +1,9 @@
 // Package accidents counts the destructive transactions that are not routine. Ingest queues each loss, and a background
 // task has the queue judged. A loss that cannot be judged counts.
+//
+// That is so if the search fails or times out, if the queue is full, or if the last day has more than about 100,000 large
+// transactions. A transaction of fewer than 100 rows that is a mass change only by its TOAST tuples always counts. The queue
+// survives a restart, but a power failure may lose it.
 package accidents
 
 import (

@@ -2,7 +2,7 @@
 // serves the commands changes and diff, and the planner of undo.
 //
 // It needs no WAL. Tuple headers in the stored pages tell which tuples stopped or began to be visible, and private
-// clones print them. See docs/internals/row-changes.md.
+// clones print them. See docs/internals/rows.md.
 //
 // # Terms
 //
@@ -41,4 +41,12 @@
 //	DELETE 2                    a gone tuple: a Delete
 //	INSERT 3, DELETE 3          neither moment sees the tuple: nothing
 //	DELETE 4, INSERT (4, 9)     no chain, but one key: an Update, whose Link says that the row was replaced
+//
+// # Limits
+//
+//   - Sequences and large objects are not compared, and ANALYZE is no event.
+//   - A TRUNCATE that follows a rewrite in the same transaction keeps the file, so Select does not find it. A condition on
+//     rows that a transaction wrote between two rewrites is an error.
+//   - Transactions refuses a span in which the database moved to another tablespace, as does a set with such a move between
+//     its members. Transactions holds all tuple versions that one block had in the span in memory at once.
 package rowchange

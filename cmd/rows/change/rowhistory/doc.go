@@ -14,4 +14,7 @@
 // id = 7 was inserted, updated and copied by VACUUM FULL, and then one transaction deleted it and inserted it with
 // other values. The copy begins a second period. The history lists an insert, an update, a rewrite, and another update,
 // whose note says that another row took the key (link.go).
+//
+// Virtual generated columns are left out. One clone prints many versions, so a value of a type such as regclass may show the
+// name that its object had later in the span. So may a column name or an enum label that was changed and then changed back.
 package rowhistory

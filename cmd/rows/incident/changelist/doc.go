@@ -1,6 +1,6 @@
 // Package changelist lists what the transactions of a span of history did, and presents the candidates for an
 // accident among them. It is the core of "everpage changes". It reads what nodes have recorded and the pages
-// of the system catalogs, and starts no PostgreSQL server. See docs/internals/incidents.md.
+// of the system catalogs, and starts no PostgreSQL server. See docs/internals/rows.md.
 //
 // A node stores a note for each commit that has DDL, at least MinRows tuples, or the mark of an undo. A mark is the
 // logical message in which an undo names the transactions that it reverts. A note has only numbers: tuple counts by
@@ -22,4 +22,6 @@
 // For example, a note says that transaction 750 deleted 8,000 tuples in file 16402. The catalogs at that commit name
 // the file shop.public.orders. Earlier days have no such delete, so it is an episode, and its incident has the command
 // "everpage undo --xid 750".
+//
+// A list may omit a dropped composite type, or DDL on a domain in a transaction that also dropped a temporary table.
 package changelist

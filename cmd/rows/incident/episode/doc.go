@@ -1,7 +1,7 @@
 // Package episode finds the candidates that "everpage changes" lists: work that is not routine, grouped where there is
 // evidence that one program did it. An intended UPDATE and an accident look the same, so the user chooses among them.
 // It also finds the job of one transaction, for "everpage changes --xid". Package changelist supplies the History, and
-// calls Search.Find and JobOf. docs/internals/incidents.md reports the accuracy.
+// calls Search.Find and JobOf. docs/internals/rows.md reports the accuracy.
 //
 // # Input (history.go)
 //

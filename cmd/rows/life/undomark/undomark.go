@@ -1,7 +1,7 @@
 // Package undomark writes and reads the logical message by which an undo names the transactions that it reverts.
 //
 // Any role can emit such a message, so a mark is only a claim. It is good for a label; package undo compares it with the
-// rows that its transaction wrote. See docs/internals/undo-history.md.
+// rows that its transaction wrote. See docs/internals/rows.md.
 //
 // An undo can be undone too. Here the mark of 740 is no longer Standing, so 731 does not count as undone:
 //

@@ -28,4 +28,15 @@
 // PlanRescue therefore makes the pieces of all that DROP ... CASCADE would remove, and of all that those need. The
 // destination decides when the statements run. It does so for units, which are the pieces without a whole, each with all
 // its parts (unit.go, decide.go). If orders exists, the rescue fails.
+//
+// # Limits
+//
+//   - What other transactions did to an object between the first selected DDL and its drop cannot be restored, since the
+//     source precedes it. Nor can a dropped column's field inside stored values of its table's row type.
+//   - A replaced definition cannot be reverted for a view that gained columns, a function with another result type, or a
+//     function that an index, a partition key or a generated column calls, also through others.
+//   - The check of access (access.go) compares conditions as text, and uses today's memberships. It does not follow access
+//     through other views, functions, or a schema's USAGE.
+//   - A restored partition gets the columns and checks that its table has gained, and loses the indexes, constraints and NOT
+//     NULL that its table has lost. An index of an existing partitioned table is built on all present partitions.
 package objectplan

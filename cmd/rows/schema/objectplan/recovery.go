@@ -19,7 +19,7 @@ import (
 
 // This file makes the pieces of an undo: one for each destroyed object, down to single columns.
 
-// Loss is what an undo has to restore, apart from rows. See docs/internals/objects.md.
+// Loss is what an undo has to restore, apart from rows. See docs/internals/rows.md.
 type Loss struct {
 	*objects.Difference
 	Then, Now  objects.Snapshot       // of the source and of the destination

@@ -5,7 +5,21 @@
 //
 // The rows do not always show how far a sequence had come, as when a trigger uses it or several tables share it. Read
 // therefore takes earlier states from the history's pages, and such a sequence returns to its earlier value if it was set
-// back. See docs/internals/sequences.md.
+// back.
+//
+// The SQL finds the sequences when it runs. Only one that is behind is altered, which requires its owner, and blocks nextval
+// until the commit. It stays on the multiples of its increment.
+//
+//   - One that a numeric column owns or has as its default, also through a domain or a parent table, passes the restored
+//     values. So does one that follows a constant prefix, as in 'INV-' || nextval(...).
+//   - One that is named in another default, in a trigger, or in a function that these call returns to its earlier value if
+//     it was set back. Otherwise it passes the numbers in the restored values, up to its earlier value.
+//   - One that only the application names, or whose name a function computes, is not found.
+//
+// The WAL is log_cnt values ahead of a sequence, so an earlier value can be up to 32 too high, as after a crash. A sequence
+// counts as set back if it has not passed that value, and either has another file or is more than log_cnt values behind. A
+// cycling one that has its old file and is more than half its range behind has wrapped around, and is left alone. Restored
+// values at or beyond a sequence's bound are ignored.
 package sequences
 
 import (

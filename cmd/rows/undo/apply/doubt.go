@@ -11,7 +11,7 @@ import (
 )
 
 // This file refuses what only the history could decide, where that ends at Outline.Now: in a script, and on a server whose
-// later commits it does not receive. See docs/reference/undo-servers.md.
+// later commits it does not receive. See docs/reference/undo.md.
 //
 // The xmin of a row shows that it is newer than that end. It does not show whether the row
 // was updated, was replaced by another with its key, or was written by an earlier run of this undo. With TrustKeys, the

@@ -20,7 +20,7 @@ import (
 // This file reads the definitions of the objects that the transactions dropped or replaced, from a clone from before
 // their first DDL. Package apply decides which of them a destination lacks.
 
-// Restoration is the part of a plan that concerns objects. See docs/internals/objects.md.
+// Restoration is the part of a plan that concerns objects. See docs/internals/rows.md.
 type Restoration struct {
 	CurrentObjects        objects.Snapshot               // the objects at Outline.Now; nil without DDL
 	Recovery              *objectplan.Recovery           // nil if nothing was destroyed, and no access has to be checked

@@ -1,6 +1,6 @@
 // Package undoguard decides whether a server's own history contains the transactions that are to be undone there. A
 // system identifier does not tell: every copy of a server has the same one, and goes on to assign the same transaction
-// IDs and LSNs to other transactions. See also docs/reference/undo-servers.md.
+// IDs and LSNs to other transactions. See also docs/reference/undo.md.
 //
 // # Terms
 //
@@ -31,4 +31,11 @@
 //	the primary, after it has recycled the record  accepted once the probe arrives
 //	a clone at 0/6000                              accepted: it forked after the commit
 //	a clone at 0/4000, which ran its own 750       refused: it forked before the commit
+//
+// # Limits
+//
+// A script has only the guard. If that cannot read the commit record, it accepts these servers once they have passed the
+// commit's transaction ID and LSN: one that was set back or copied without a new timeline; a second standby that was promoted
+// to the same timeline at the same LSN; and, if the role cannot read the timeline history, another attached server with the
+// primary's timeline number. The probe exposes them.
 package undoguard
