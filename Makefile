@@ -2,7 +2,7 @@
 SHELL := /bin/bash
 GO ?= go
 BIN := bin/everpage
-# The newest release in the table of docs/upgrading.md. Lint compares the protos with it, and CI opens its data.
+# The newest release in the table of CHANGELOG.md#formats. Lint compares the protos with it, and CI opens its data.
 RELEASE := 0.8
 
 # Building, the demo, lint and the tests use the same flags, so they share Go's build cache. The flags leave out the
@@ -17,8 +17,8 @@ LONG := long,pebblegozstd
 RUN_LONG = $(GO) run ./deploy/test/long
 # The compiler spends less time on its own garbage collection.
 GO_BUILD = GOGC=400 $(GO) build
-PUBLISH_BENCH := -out deploy/test/bench -page docs/reference/performance.md
-PUBLISH_CHAOS := -results deploy/test/chaos/results.json -page docs/internals/chaos-results.md
+PUBLISH_BENCH := -out deploy/test/bench -page deploy/test/bench/results.md
+PUBLISH_CHAOS := -results deploy/test/chaos/results.json -page deploy/test/chaos/results.md
 
 # The limit for the tests of one package.
 TEST_TIMEOUT := 45m
@@ -145,7 +145,7 @@ fuzz: ## run every fuzz target for FUZZTIME; make test runs their seeds only
 		$(GO) test -run '^$$' -fuzz "^$$target\$$" -fuzztime $(FUZZTIME) ./$$package </dev/null || exit 1; done
 
 .PHONY: chaos
-chaos: build servers ## inject faults into clusters under load: docs/internals/chaos-results.md; as root, about an hour
+chaos: build servers ## inject faults into clusters under load: deploy/test/chaos/results.md; as root, about an hour
 	@deploy/test/chaos/tools.sh
 	$(RUN_LONG) -suite source-faults
 	$(GO) run ./deploy/test/chaos -binary $(abspath $(BIN)) $(PUBLISH_CHAOS)
@@ -159,7 +159,7 @@ newest: ## the newest minor release of each major that can be had today, held ag
 	$(GO) run ./deploy/test/coverage newest
 
 .PHONY: redo-coverage
-redo-coverage: servers ## compare redo with real servers, by record type: docs/internals/redo-coverage.md; resumable
+redo-coverage: servers ## compare redo with real servers, by record type: deploy/test/coverage/results.md; resumable
 	$(GO) run ./deploy/test/coverage
 
 .PHONY: install-test
@@ -196,32 +196,32 @@ clean-cache: ## delete the servers, tools, earlier releases and recorded WAL tha
 ##@ Benchmarks
 
 .PHONY: bench
-bench: optimized servers ## measure everything into docs/reference/performance.md, about four hours; PART=cost (or wide, ingest, clones, ...) only prints that part and compares it
+bench: optimized servers ## measure everything into deploy/test/bench/results.md, about four hours; PART=cost (or wide, ingest, clones, ...) only prints that part and compares it
 	$(OPTIMIZING_GO) run ./deploy/test/bench -against deploy/test/bench $(if $(PART),-only $(PART) -runs 2,$(PUBLISH_BENCH))
 
 .PHONY: bench-growth
-bench-growth: optimized servers ## measure a load with ten times the history and the database into docs/reference/performance.md; about 20 minutes and 25 GB of disk
+bench-growth: optimized servers ## measure a load with ten times the history and the database into deploy/test/bench/results.md; about 20 minutes and 25 GB of disk
 	$(OPTIMIZING_GO) run ./deploy/test/bench -only growth $(PUBLISH_BENCH)
 
 .PHONY: bench-scale
-bench-scale: optimized servers ## measure commands at 2 GB and at 20 GB into docs/reference/performance.md; about 25 minutes and 40 GB of disk
+bench-scale: optimized servers ## measure commands at 2 GB and at 20 GB into deploy/test/bench/results.md; about 25 minutes and 40 GB of disk
 	$(OPTIMIZING_GO) run ./deploy/test/bench -only scale $(PUBLISH_BENCH)
 
 .PHONY: bench-files
-bench-files: optimized servers ## measure a node with the 135,000 files of a 2 TB database into docs/reference/performance.md; about 5 minutes and 6 GB of disk
+bench-files: optimized servers ## measure a node with the 135,000 files of a 2 TB database into deploy/test/bench/results.md; about 5 minutes and 6 GB of disk
 	$(OPTIMIZING_GO) run ./deploy/test/bench -only files $(PUBLISH_BENCH)
 
 .PHONY: bench-outgrow
-bench-outgrow: optimized servers ## grow a database to 100 GB on a disk of 1 GB, and fail it over, into docs/reference/performance.md
+bench-outgrow: optimized servers ## grow a database to 100 GB on a disk of 1 GB, and fail it over, into deploy/test/bench/results.md
 	$(OPTIMIZING_GO) run ./deploy/test/bench -only outgrow $(PUBLISH_BENCH)
 
 .PHONY: bench-large
 bench-large: SCALE = 1000
-bench-large: optimized servers ## measure clones of a 15 GB database into docs/reference/performance.md; about 20 minutes, 50 GB of disk and 20 GB of memory
+bench-large: optimized servers ## measure clones of a 15 GB database into deploy/test/bench/results.md; about 20 minutes, 50 GB of disk and 20 GB of memory
 	$(OPTIMIZING_GO) run ./deploy/test/bench -only large -clone-scale $(SCALE) $(PUBLISH_BENCH)
 
 .PHONY: reports
-reports: ## regenerate the performance, chaos and redo coverage pages from their stored results
+reports: ## regenerate results.md of bench, chaos and coverage in deploy/test from their results.json
 	$(GO) run ./deploy/test/bench -page-only $(PUBLISH_BENCH)
 	$(GO) run ./deploy/test/chaos -page-only $(PUBLISH_CHAOS)
 	$(GO) run ./deploy/test/coverage -page-only

@@ -25,6 +25,9 @@ import (
 // checks the first one again.
 //
 // SLRU segments keep their entries, because their names are reused all the time.
+//
+// A fork also keeps its entry if a branch dropped it, a database was copied from it, or one of its chunks is evicted,
+// and so does every fork while one of the store's shards is incomplete.
 
 // forgetting is a collector's state for the current key range.
 type forgetting struct {

@@ -1,6 +1,6 @@
 // Package pageapi is the client and the server of Everpage's page service, which returns any page of a PostgreSQL
-// database cluster as it was at any LSN in the retained history. docs/page-api.md has a complete program, and says how
-// another module imports this package.
+// database cluster as it was at any LSN in the retained history. docs/reference/page-api.md has a complete program, and
+// says how another module imports this package.
 //
 // # Reading pages
 //

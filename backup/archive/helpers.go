@@ -17,6 +17,9 @@ import (
 // This file shares the work of archiving. The running Archiver takes turns with its helpers, which are the idle Archivers
 // of other nodes, at compressing and uploading whole segments. It alone decides when a segment may be stored, so the
 // archive still grows in order. If a helper fails or is late, it archives that segment itself.
+//
+// Both write the same object, so a late helper does no harm. Pieces of unfinished segments are never delegated, since
+// they amount to less than one segment in each Options.Every.
 
 const (
 	// helperTimeout is how long a helper may take for every 16 MB of a segment, once the previous segment is stored.

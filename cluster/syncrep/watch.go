@@ -7,6 +7,8 @@ import (
 
 // This file tells a node whether it may delay its acknowledgements. PostgreSQL does not notify a standby that it has become
 // synchronous, so the node relies on its last regular look at the setting. An outdated answer delays commits, but loses none.
+//
+// Asking for each batch would fill the primary's audit log.
 
 // answerLasts is how long a look is relied on if the next one fails. It exceeds the longest time between two looks.
 const answerLasts = 30 * time.Second

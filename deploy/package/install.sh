@@ -92,7 +92,8 @@ install_all() {
 	(
 		cd "$checkout"
 		find LICENSE README.md ARCHITECTURE.md CHANGELOG.md docs \
-			deploy/{apparmor,compose,systemd,examples,kubernetes,grafana,haproxy/haproxy.cfg,prometheus/alerts.yml,console/*.png} \
+			deploy/{Dockerfile,apparmor,compose,systemd,examples,kubernetes,grafana,haproxy/haproxy.cfg,prometheus/alerts.yml,console/*.png} \
+			deploy/test/{bench,chaos,coverage}/results.md \
 			pageapi/{example_test.go,python/getpage.py,pagepb/everpage/v1/*.proto} -type f ! -name '.*'
 	) >"$work/docs"
 	while IFS= read -r file; do put "$checkout/$file" "$doc/$file"; done <"$work/docs"

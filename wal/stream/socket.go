@@ -15,6 +15,9 @@ import (
 
 // This file buffers what a receiver reads from the network. The buffer lies below TLS and the protocol's decoder, which
 // read only when they lack bytes. So a read that finds it empty proves that every complete message has been handled.
+//
+// Batching here never holds the primary up, and WAL that has arrived outlives the connection. But the request of a
+// primary that shuts down waits for the end of the batch.
 
 const (
 	// socketBuffer is the most that is read before it is handled, and so the size of the largest batch.

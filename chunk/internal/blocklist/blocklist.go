@@ -1,5 +1,5 @@
 // Package blocklist records which blocks each small step of WAL writes, so that a search for changes need not scan a
-// table's history. See docs/internals/change-index.md.
+// table's history. See docs/internals/pages.md.
 //
 // A list is a version of a metadata object. It names the main-fork blocks of all records from the one that ends at its
 // first LSN up to, but not including, the one that ends at the version's own LSN. Since each list states what it

@@ -1,5 +1,5 @@
 // Package notable finds the committed transactions that stand out while WAL is ingested: those with DDL, and those that
-// write many rows. Of all commits it records the files that they wrote. See docs/internals/change-index.md.
+// write many rows. Of all commits it records the files that they wrote. See docs/internals/pages.md.
 package notable
 
 import (

@@ -5,6 +5,13 @@
 // during a system call, until the runtime's monitor thread takes it away. The monitor normally polls every 10 ms. But
 // after it has taken a processor, or a system call has ended a moment in which all were idle, it polls every 20 µs. If
 // that happens for each request, the monitor takes up to a third of the CPU time, which no Go profile shows.
+//
+// An explicit GOMAXPROCS turns the tuning off.
+//
+// Three other ways to make a missed page cheaper were rejected. A timer slack for the monitor requires CAP_SYS_NICE,
+// and Go does not identify that thread. Reading the disk in the goroutine of the connection saves a hand-off, but all
+// reads of a mount would wait for that disk read. Not caching the page saves little, and a second miss costs over ten
+// times as much as the copy.
 package threads
 
 import "runtime"

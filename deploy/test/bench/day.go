@@ -53,6 +53,7 @@ type stepResult struct {
 	cpu  cpuUse // microseconds for each unit
 }
 
+// day runs a day's work on each side in turn, so the machine's drift enters the ratios. It needs root, for a control group.
 func (b *bench) day(ctx context.Context) error {
 	if b.wants("small") {
 		if err := b.compareDay(ctx, int(600_000*b.share), nil); err != nil {

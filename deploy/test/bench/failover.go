@@ -68,6 +68,8 @@ func (t outageTimes) summary(name string) measured {
 	return measured{Name: name, Unit: "s", Instead: text}
 }
 
+// failover needs root, and installs Debian's Patroni, etcd and HAProxy. Before each kind of failure, all pairs must be
+// able to fail over. A random pause then varies the point in Patroni's cycle.
 func (b *bench) failover(ctx context.Context) (err error) {
 	if err := installBaseline(ctx); err != nil {
 		return err

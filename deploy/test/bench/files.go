@@ -40,6 +40,10 @@ type filesRun struct {
 }
 
 // files measures a node that has the files, chunks and layers of terabytes, and a small one.
+//
+// The node has the counts of a 2 TB database, but not its bytes. It has 256 shards instead of 64, because small layers
+// are merged sooner than large ones. A real node's tables lie in four or five levels instead of one or two, so a cold
+// page costs it more. It also compacts and collects all the time, and has weeks of WAL in its object store.
 func (b *bench) files(ctx context.Context) error {
 	small := &filesRun{filesFixture: filesFixture{pages: fewTables, uploads: 1}}
 	large := &filesRun{filesFixture: filesFixture{pages: max(int(manyTables*b.share), 2*fewTables), uploads: manyUploads}}

@@ -25,6 +25,10 @@ const leastTrims = 3
 // growth runs one load three times with the same settings: briefly, ten times as long, and as long on ten times the
 // database. The rounds are short, because page images are the quickest way to write much WAL. The rate leaves two
 // cores partly idle, since a saturated node has no steady state.
+//
+// A run fails unless the node has uploaded and trimmed at least three times. The short local history makes layers much
+// shorter than the default does, so only the ratios carry over. The runs follow one another, so short steps vary with
+// the machine's speed.
 func (b *bench) growth(ctx context.Context) (failed error) {
 	localHistory := b.scaled(8 * time.Second).String()
 	p := plan{workload: b.shopLoad, tableRows: 200_000, rounds: 16, transactions: 2000, rate: 800, keys: 2000, buffers: 512,

@@ -18,6 +18,9 @@ import (
 
 // plan describes a lasting load. It consists of rounds that each begin with a checkpoint and have a fixed number of
 // transactions, so that the WAL and its share of page images do not depend on the speed of the machine or of the node.
+//
+// CPU time and bytes count from the end of the first backup until the last upload is done and the node is idle. A step
+// that fails or gets a wrong answer fails the part, but the other steps are still measured and stored.
 type plan struct {
 	workload
 	tableRows    int // of the main table

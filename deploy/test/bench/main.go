@@ -1,10 +1,3 @@
-// Command bench measures Everpage and its baselines on this machine: a standby and pgBackRest that follow the same
-// primary, PostgreSQL's crash recovery of the same WAL, and a TCP echo of the same bytes. See
-// docs/internals/benchmarking.md.
-//
-//	go run ./deploy/test/bench [-quick] [-only PARTS] [-out DIR [-page FILE]] [-against DIR]
-//
-// It leaves no process running. Apart from the results, it keeps only generated WAL in the cache of the test servers.
 package main
 
 import (

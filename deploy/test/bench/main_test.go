@@ -40,12 +40,12 @@ func mustRead(t *testing.T, dir string) *report {
 
 func TestPageIsCurrent(t *testing.T) {
 	r := mustRead(t, ".")
-	got, err := os.ReadFile("../../../docs/reference/performance.md")
+	got, err := os.ReadFile("results.md")
 	if err != nil {
 		t.Fatal(err)
 	}
 	if string(got) != r.page() {
-		t.Error("docs/reference/performance.md does not match results.json: run make reports")
+		t.Error("results.md does not match results.json: run make reports")
 	}
 	for _, s := range r.Parts {
 		if s.Failed != "" || len(s.Rows) == 0 || !slices.ContainsFunc(parts, func(p part) bool { return p.name == s.Part }) {

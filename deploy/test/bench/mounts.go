@@ -58,6 +58,11 @@ type mountRun struct {
 }
 
 // mounts measures real servers on mounted directories.
+//
+// Starts on a mount are repeated, and those of the peers run once. Commits are not synchronous, so the first one does
+// not wait for the node. The mounted and the restored primary run one after the other, so their ratios vary with the
+// machine's speed. Later steps run beside the node's compaction of what each COPY has written. No network lies between
+// mount and node.
 func (b *bench) mounts(ctx context.Context) error {
 	err := b.withMountRun(ctx, b.mount.orders, func(r *mountRun) error {
 		return steps(ctx, r.firstAnswer, r.firstCommit, r.throughput)

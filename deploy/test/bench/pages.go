@@ -85,6 +85,10 @@ type pagesRun struct {
 	peak    float64 // the largest resident set so far, in MiB
 }
 
+// pageService compares every page, masked, with the primary's file. A wrong one fails the part, and so does a failed read
+// unless a node was killed. Readers that share a client share system calls, which favors small clusters. A reader waits
+// for each answer, so a stall counts as only one slow read. -binary replaces only the nodes; the client is the
+// checkout's.
 func (b *bench) pageService(ctx context.Context) error {
 	var runs []func(context.Context) error
 	for _, nodes := range b.pagesNodes {

@@ -54,6 +54,10 @@ type spreadRun struct {
 }
 
 // spread measures how the cost of one primary is shared among the nodes of a cluster.
+//
+// The primary's WAL senders are suspended during each round, so that its WAL arrives in a burst. Two further nodes have
+// no object store, and one of them no pages. They divide a single node's cost into what every node pays, and what a
+// cluster can share.
 func (b *bench) spread(ctx context.Context) (err error) {
 	if !b.wants("6", "12") {
 		return nil

@@ -12,12 +12,12 @@ func TestPageIsCurrent(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	got, err := os.ReadFile("../../../docs/internals/chaos-results.md")
+	got, err := os.ReadFile("results.md")
 	if err != nil {
 		t.Fatal(err)
 	}
 	if string(got) != page(published.outcomes) {
-		t.Error("docs/internals/chaos-results.md does not match results.json: run make reports")
+		t.Error("results.md does not match results.json: run make reports")
 	}
 	for _, s := range shapes {
 		for _, kind := range kindsFor(s) {

@@ -23,12 +23,12 @@ func publishedResults(t *testing.T) results {
 // The page matches the published results, and no published run failed.
 func TestPageIsCurrent(t *testing.T) {
 	r := publishedResults(t)
-	b, err := os.ReadFile("../../../docs/internals/redo-coverage.md")
+	b, err := os.ReadFile("results.md")
 	if err != nil {
 		t.Fatal(err)
 	}
 	if string(b) != render(r) {
-		t.Error("docs/internals/redo-coverage.md does not match results.json: run make reports")
+		t.Error("results.md does not match results.json: run make reports")
 	}
 	for _, release := range r {
 		if release.Failed > 0 || release.Mismatches > 0 {

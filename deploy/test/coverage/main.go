@@ -71,7 +71,7 @@ func command(ctx context.Context, args []string, out io.Writer) error {
 	f.DurationVar(&o.budget, "budget", 0, "start no run that would not be done by then; 0: no limit")
 	f.StringVar(&o.journal, "journal", "", "file that records each run (default: in the cache directory)")
 	f.StringVar(&o.results, "results", "deploy/test/coverage/results.json", "file with the published totals of each release")
-	f.StringVar(&o.page, "page", "docs/internals/redo-coverage.md", "Markdown file to generate from the totals")
+	f.StringVar(&o.page, "page", "deploy/test/coverage/results.md", "Markdown file to generate from the totals")
 	f.StringVar(&o.forms, "forms", formsFile, "file that gets the forms of records that are new")
 	f.StringVar(&o.dir, "dir", "", "where corpora are made and removed; one that fails is kept. Empty: a temporary directory")
 	f.BoolVar(&o.only, "page-only", false, "generate the page without running anything")

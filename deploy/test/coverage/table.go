@@ -35,7 +35,8 @@ databases, tablespaces, replication origins and control state.
 
 Three more kinds of run cover what is rare. One repeats operations that change no relation page and stops the server
 after each round. One uses relations larger than 1 GB, and one repeats infrequent page operations. Minor releases differ
-in the WAL that they write, so each is run separately. [Testing](testing.md) describes the other tests.
+in the WAL that they write, so each is run separately.
+[Contributing](../../../docs/CONTRIBUTING.md#the-kinds-of-tests) describes the other tests.
 
 `
 

@@ -24,6 +24,9 @@ import (
 )
 
 // TestAccidents_Slow runs each kind of accident once.
+//
+// A conflict or refusal passes only where the generator caused one, and the command that it prints must work. A build
+// of PostgreSQL without pg_dump is compared by its catalogs, and may refuse to restore definitions.
 func TestAccidents_Slow(t *testing.T) {
 	t.Parallel()
 	seed := randtest.SeedOr(t, 1)

@@ -71,6 +71,7 @@ func TestEvictionNeedsDifferences(t *testing.T) {
 	t.Errorf("these statements do not detect the fault: %q", undetected)
 }
 
+// TestBranchStaysWithinItsDisk writes twice a branch's limit, and samples the use of its file system.
 func TestBranchStaysWithinItsDisk(t *testing.T) {
 	const limit = 256 << 20
 	n, twin := newNode(t, "--segment-blocks", "1024"), newPrimary(t)

@@ -36,11 +36,20 @@ var (
 	failoverOnly  = flag.String("failover-only", "", "regular expression for the names of those faults")
 )
 
+// TestFailoversUnderFaults kills, stops, freezes and cuts off the agents and the nodes of a database that is larger
+// than its disk. After a power cut, all local pages are torn.
+//
+// After each fault, every client must make progress, and the primary must have all that any client has learned. That is
+// each confirmed commit and PREPARE, also with synchronous_commit = local or a cancel request, and each row that was
+// read on either machine, read on a stock standby, or sent to a logical consumer. It must also get all rows of a
+// publisher to which it subscribes. In the end the standby must have the primary's rows, and pg_amcheck, verify and
+// doctor must pass.
 func TestFailoversUnderFaults(t *testing.T) {
 	s := newFailoverSite(t, int(pgtest.DefaultMajor))
 	s.run(s.drawSchedule(*failoverCount, *failoverOnly))
 }
 
+// TestFailoversWithoutPageImages has no stock standby, which would need the images.
 func TestFailoversWithoutPageImages(t *testing.T) {
 	s := newFailoverSite(t, int(pgtest.DefaultMajor), "-c", "full_page_writes=off")
 	s.run(s.drawSchedule(*failoverCount, *failoverOnly))

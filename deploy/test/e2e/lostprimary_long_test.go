@@ -30,12 +30,16 @@ type lostPrimary struct {
 	clients  *ledger.Clients
 }
 
+// TestLostPrimaryIsMounted deletes a primary whose commits wait for one of three nodes. Its mounted successor must have
+// every acknowledged commit, the old settings and the files of an ordinary restore, and the nodes must follow it
+// without a base backup.
 func TestLostPrimaryIsMounted(t *testing.T) {
 	p := newLostPrimary(t)
 	p.destroy()
 	p.replace(p.commits.Commits())
 }
 
+// TestLostPrimaryAndNodesAreMounted deletes the nodes too, and requires every archived commit.
 func TestLostPrimaryAndNodesAreMounted(t *testing.T) {
 	p := newLostPrimary(t)
 	p.node.Must(t, "backup", "now")

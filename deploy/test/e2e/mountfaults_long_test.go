@@ -48,6 +48,9 @@ type arrivingPrimary struct {
 	commits  ledger.Ledger
 }
 
+// TestMountedPrimaryUnderFaults kills the mount, the server and the only node, and cuts the disk's power, each time
+// while pages are arriving. In the end the unmounted directory must pass pg_checksums. Both it and pgBackRest's
+// recovery of the first primary's backup must have every row and commit, and pass pg_amcheck.
 func TestMountedPrimaryUnderFaults(t *testing.T) {
 	p := &arrivingPrimary{random: randtest.New(t)}
 	p.t = t

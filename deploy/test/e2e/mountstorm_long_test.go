@@ -67,6 +67,9 @@ type stormFault struct {
 
 // The primary lacks pages in the first half of the rounds, and gets them amid the faults of the next one. From then on
 // the death of its mount makes it an ordinary directory, so that comes last.
+//
+// A crash recovery can hide a lost write, so a client checks twice a second, also during faults, that every
+// acknowledged commit is there. A statement may fail, but must neither give a wrong answer nor report corruption.
 func TestMountsKeepCommits(t *testing.T) {
 	s := newStorm(t, stormBinary(t))
 	branchServer := s.addBranch()

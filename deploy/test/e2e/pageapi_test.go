@@ -17,10 +17,10 @@ import (
 	"everpage/wal/pg"
 )
 
-// pageAPIBlock returns the code block of docs/page-api.md that contains a text.
+// pageAPIBlock returns the code block of docs/reference/page-api.md that contains a text.
 func pageAPIBlock(t *testing.T, containing string) string {
 	t.Helper()
-	page, err := os.ReadFile("../../../docs/page-api.md")
+	page, err := os.ReadFile("../../../docs/reference/page-api.md")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -29,7 +29,7 @@ func pageAPIBlock(t *testing.T, containing string) string {
 			return m[1]
 		}
 	}
-	t.Fatalf("docs/page-api.md has no code block with %q", containing)
+	t.Fatalf("docs/reference/page-api.md has no code block with %q", containing)
 	return ""
 }
 
@@ -63,8 +63,8 @@ func writeForeignCertificate(t *testing.T, cert, ca string) {
 	check(os.WriteFile(ca, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: authority.Certificate}), 0o600))
 }
 
-// The Go program of docs/page-api.md and the Python client read the primary's pages over TLS. Each of three nodes stores
-// a part of them, so the clients must route.
+// The Go program of docs/reference/page-api.md and the Python client read the primary's pages over TLS. Each of three
+// nodes stores a part of them, so the clients must route.
 func TestPageAPIClients_Slow(t *testing.T) {
 	t.Parallel()
 	s, nodes := newPrimary(t, map[string]string{"autovacuum": "off"}), newCluster(t, 3, "--replicas", "1")

@@ -41,6 +41,10 @@ type smallPrimary struct {
 	stock    string // base backup of the first primary, which only stock PostgreSQL has touched
 }
 
+// TestSmallPrimaryUnderFaults evicts pages before each fault. Afterwards the primary must have all confirmed commits,
+// move its base, return to its limit, and report no mismatch. It must never log an I/O error, nor a lack of space in a
+// fault that cannot fill the disk. In the end, a stock standby that has replayed the primaries' own WAL archive must
+// have the same rows in the same places.
 func TestSmallPrimaryUnderFaults(t *testing.T) {
 	p := newSmallPrimary(t, pgtest.DefaultMajor)
 	p.run(p.drawSchedule(*smallPrimaryFaults, *smallPrimaryOnly))

@@ -39,6 +39,9 @@ type smallReplica struct {
 
 // The replica stays within --disk while all rows are rewritten three times, through a failover and through crashes of its
 // mount and of the node. Nothing makes the primary wait for it within a rewrite.
+//
+// The table has a low fillfactor, so a rewrite changes every page but produces little WAL. The test samples the use of
+// the file system, so it also sees the cache, whose file has no name.
 func TestSmallReplica(t *testing.T) {
 	r := newSmallReplica(t)
 	for round, halfway := range []func(){r.crash, r.failOver, func() {}} {

@@ -18,6 +18,10 @@ import (
 )
 
 // TestAccidentsInMediaWiki uses one history, so later searches also meet the earlier accidents and their undos.
+//
+// The repairs do not revert "Recent changes", the site statistics, edit counts or the counters of categories, which
+// MediaWiki writes in separate transactions, and the test does not check those. Visitors do not edit a deleted or
+// rewritten article before its repair: such an edit would contain the wrong text, which no undo of rows can remove.
 func TestAccidentsInMediaWiki(t *testing.T) {
 	a := newWikiAdmin(t)
 	a.loseHistories()

@@ -58,6 +58,9 @@ var allYearEvents = []yearEvent{
 
 // TestYearOfOperation mixes load and garbage collection with an operator's events. After each event, every moment that
 // the model retains must have the rows that the primary had, and doctor must find no fault.
+//
+// During an event, doctor must report a dead node, a wrong clock and lost WAL. After each collection, verify must pass.
+// The run ends with a recovery from the bucket. It has one source, no branches, and no jump of a node's own clock.
 func TestYearOfOperation(t *testing.T) {
 	for name, size := range map[string]int{"one": 1, "three": 3} {
 		t.Run(name, func(t *testing.T) {

@@ -22,7 +22,7 @@ type check struct {
 	output  io.Writer
 }
 
-const resultsPage = "docs/internals/release-check.md"
+const resultsPage = "deploy/test/long/results.md"
 
 func runReleaseCheck(ctx context.Context, parts []part, lastRelease, selection string) error {
 	dir, err := runstate.Path(ctx, "", "release-check-after-"+lastRelease)

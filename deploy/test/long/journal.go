@@ -46,7 +46,7 @@ func (j journal) logPath(p part, r record) string {
 // heading is all of the page before the first row.
 func (j journal) heading() string {
 	return "# Results of the release check\n\n" +
-		"[`make release-check`](testing.md#ci-and-the-release-check) writes this table, for the release that follows " + j.lastRelease + ".\n\n" +
+		"[`make release-check`](../../../docs/CONTRIBUTING.md#ci-and-the-release-check) writes this table, for the release that follows " + j.lastRelease + ".\n\n" +
 		"| Part | Major | Result | Commit | Time | Failed attempts |\n|---|---|---|---|---|---|\n"
 }
 

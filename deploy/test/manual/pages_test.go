@@ -36,7 +36,7 @@ var (
 )
 
 // manual is the union of all subjects. Each has a file of its own.
-var manual = merge(readmeSubject, startSubject, primarySubject, attachSubject, undoSubject, branchesSubject, backupSubject, operatingSubject)
+var manual = merge(readmeSubject, startSubject, primarySubject, attachSubject, undoSubject, branchesSubject, backupSubject, operatingSubject, pagesSubject)
 
 func merge(subjects ...subject) subject {
 	all := subject{elsewhere: map[string]string{}, situations: map[string][]command{}, trueFaults: map[string][]string{}}

@@ -15,4 +15,13 @@
 //   - Once the faults end, the cluster heals in time, passes doctor, and serves all that it owes (heal.go).
 //
 // A script fixes the events, but not the schedule of goroutines, so a failure may need several runs to recur.
+//
+// With "everpage primary", the agents and the sender of their WAL are real too, while their directories and servers are
+// simulated. The mount's parser of segment files is left out, and a directory keeps all its WAL when its machine
+// crashes. All confirmed commits must form one history (managed.go), a flush needs a majority of an announced quorum,
+// and a hung part must be replaced in time (hangs.go). succession.go and managedlosses.go say which commits may be
+// lost.
+//
+// Seeds set no single disk back while an old primary runs, because until that node reaches the others, it does not know
+// of the fence. The ledger tells commits apart by their timelines, so seeds never give two servers the same one.
 package sim
