@@ -35,7 +35,7 @@ func TestMountFaults(t *testing.T) {
 
 func TestUnreachablePrimaryPointsToTheGuide(t *testing.T) {
 	found := primary(&Report{PrimaryError: "connection refused"})
-	if len(found) != 1 || !strings.Contains(found[0].Cure, "lost-primary.md") {
+	if len(found) != 1 || !strings.Contains(found[0].Cure, "restores.md") {
 		t.Errorf("found %+v", found)
 	}
 }

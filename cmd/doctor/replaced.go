@@ -17,7 +17,7 @@ func restoreAdvice(r *Report) string {
 	}
 	limit := sameLimit(r)
 	advice := "restore it (under Docker Compose: docker compose stop db && docker compose run --rm restore): " +
-		`stop its server as "The primary is lost" (docs/lost-primary.md) describes, then run, with a DIR that is new or empty: ` +
+		`stop its server as "The primary is lost" (docs/reference/restores.md) describes, then run, with a DIR that is new or empty: ` +
 		"everpage restore DIR --in-place --mount --take-over" + limit
 	if limit != "" { // the disk may be too small for a full copy
 		return advice

@@ -113,7 +113,7 @@ func readFixture(t *testing.T, major pg.Major) (stages []fixtureStage) {
 func TestEvictedPagesSurviveAnUpgrade(t *testing.T) {
 	const why = "Mounts store an evicted page as an XOR with redo's exact bytes, including free space, padding and hints. " +
 		"After an upgrade to this code, a primary could not read such pages. Do not record the fixture again: " +
-		"see docs/internals/eviction-checks.md."
+		"see docs/internals/mounts.md#differences."
 	for _, major := range pg.Majors() {
 		nodes := redonePages{major: major, pages: map[pg.PageKey]pg.Page{}}
 		for _, stage := range readFixture(t, major) {

@@ -89,7 +89,7 @@ func TestMountLeaseOfALostPrimary_Slow(t *testing.T) {
 	digest := sameMountedPages(t, n, at, 0)
 	ask(t, http, "/metrics", 200, `everpage_mount_remote_bytes{holder="/srv/pg on db1"`)
 	awaitDoctorText(t, n, "db1 depends on the nodes")
-	awaitDoctorText(t, n, "lost-primary.md")
+	awaitDoctorText(t, n, "restores.md")
 	refused(t, n, 1, []string{m.Holder, "--abandon-mounts"}, "source", "rm", "default", "--yes", "--force")
 
 	drill := newNode(t, append(args, "--recover", "--read-only")...)

@@ -11,7 +11,7 @@ has_rows() { [ "$(sql "select count(*) from t")" = "$1" ]; }
 crash_recoveries() { inside grep -c 'not properly shut down' /var/log/postgresql/postgresql-15-main.log || true; }
 has_crashed() { [ "$(crash_recoveries)" -ge "$1" ]; }
 
-# replace_primary deletes the server with its configuration, and follows docs/lost-primary.md.
+# replace_primary deletes the server with its configuration, and follows docs/reference/restores.md#the-primary-is-lost.
 replace_primary() {
 	inside sh -e >"$work/restore" 2>&1 <<END || fail "$(cat "$work/restore")"
 pg_ctlcluster 15 main stop
@@ -58,7 +58,7 @@ kill_mount
 eventually has_rows 1002
 sql "insert into t values (0)"
 
-step "move it to a small disk, as in docs/reference/small-disks.md"
+step "move it to a small disk, as in docs/reference/restores.md"
 add_store
 for setting in "max_wal_size = '32MB'" "min_wal_size = '32MB'" "wal_keep_size = 0" "max_slot_wal_keep_size = '512MB'"; do
 	sql "alter system set $setting"

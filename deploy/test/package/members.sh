@@ -17,7 +17,7 @@ prepare_machine() {
 	inside sh -c "dpkg --install /packages/everpage_*.deb" >"$work/dpkg" 2>&1 || fail "$(cat "$work/dpkg")"
 }
 
-# member N TAGS [FLAGS] starts a member of Patroni's cluster, configured as docs/reference/replicas.md describes.
+# member N TAGS [FLAGS] starts a member of Patroni's cluster, configured as docs/reference/restores.md#patroni describes.
 member() {
 	local i=$1
 	inside sh -c "cat >/etc/patroni/p$i.yml" <<END
