@@ -2,7 +2,15 @@
 #   docker build -f deploy/Dockerfile --target postgres --build-arg POSTGRES_IMAGE=postgres:18-trixie -t everpage:postgres .
 # A small image for a node and the commands that need no PostgreSQL server:
 #   docker build -f deploy/Dockerfile -t everpage .
-# docs/containers.md says how to run them.
+# docs/containers.md says how to run the first with Compose and on Kubernetes. For a node alone:
+#   docker run -d --name everpage -v everpage:/var/lib/everpage --network host everpage
+#
+# Both run the node as user 65532. Commands that start a PostgreSQL server must run as root, so that the server can run
+# as postgres and stay out of the node's files: "docker exec -u root NAME everpage undo 4711". With the SQL endpoint or
+# the console, run the whole container as root. For an import, postgres must be able to read the backup and the archive.
+#
+# /var/lib/everpage has the history and the node's keys. If /var/lib/everpage-clones is lost, so is what was written to
+# clones; the nodes keep what was committed on branches.
 ARG PG_MAJOR=18
 ARG POSTGRES_IMAGE=postgres:${PG_MAJOR}-trixie
 FROM golang:1.27-bookworm AS build
@@ -13,6 +21,7 @@ COPY . .
 RUN deploy/package/binary.sh /everpage && mkdir -p /dirs/var/lib/everpage
 
 FROM ${POSTGRES_IMAGE} AS postgres
+# Further Debian packages, such as the backup tool for an import.
 ARG PACKAGES=pgbackrest
 USER root
 RUN command -v apt-get >/dev/null && id postgres >/dev/null || \

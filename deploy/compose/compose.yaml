@@ -1,4 +1,17 @@
 # PostgreSQL, and Everpage beside it. docs/containers.md has the commands that start them.
+#
+# To use this for your own database:
+# 1. Copy the services everpage and restore, the secret replicator, and the volumes history, copies and socket into your
+#    own Compose file.
+# 2. Set context to your checkout of Everpage, and POSTGRES_IMAGE to your database's image. Put the name of its service
+#    into --attach-primary and --compose-service.
+# 3. Mount socket in your database's service, and give restore the same volumes as that. Without socket, a restore
+#    refuses after a kill until you remove postmaster.pid. Set PGDATA for restore only if your database sets it.
+# 4. Enable the lines for an object store, and put its keys into store.secret, in the format of ~/.aws/credentials.
+# 5. Start the service, prepare the primary as in the guide, and run "everpage doctor" in the container.
+#
+# If you publish the console on another port, such as 9000, add --console-host=127.0.0.1:9000 to the node's command. If
+# you move the SQL endpoint, give its published address to "branch url" with --endpoint.
 name: everpage
 
 # Both services use this image, so that copies have the libraries and extensions of the primary. It must be based on Debian.
@@ -61,7 +74,8 @@ services:
     stop_grace_period: 1m
 
   # docker compose run --rm restore [--time TIME]
-  # Restores the volume of db, and keeps what was in it. The profile keeps "docker compose up" from running this.
+  # Restores the volume of db, and keeps what was in it: beside PGDATA, or inside it if postgres cannot move PGDATA, as
+  # with the official image's defaults. The profile keeps "docker compose up" from running this.
   restore:
     profiles: [restore]
     image: ${COMPOSE_PROJECT_NAME}-everpage # as built for that service

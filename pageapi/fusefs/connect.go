@@ -93,7 +93,7 @@ func connect(point string) (int, error) {
 func mountRequirements() string {
 	privilege := "CAP_SYS_ADMIN"
 	if os.Geteuid() != 0 {
-		privilege = "a setuid fusermount3 that may gain CAP_SYS_ADMIN (no NoNewPrivileges; on Ubuntu, see docs/reference/containers.md)"
+		privilege = "a setuid fusermount3 that may gain CAP_SYS_ADMIN (no NoNewPrivileges; on Ubuntu, see docs/containers.md)"
 	}
 	return "mounting requires /dev/fuse, " + privilege + ", and AppArmor and seccomp profiles that allow it " +
 		"(start a container with --device /dev/fuse --cap-add SYS_ADMIN)"

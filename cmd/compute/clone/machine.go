@@ -61,7 +61,7 @@ func Lacks(ctx context.Context) (list []Lack) {
 }
 
 const allowNamespaces = "allow namespaces: give a container the capabilities SYS_ADMIN and NET_ADMIN, " +
-	"or on Ubuntu load the AppArmor profile that docs/reference/containers.md describes"
+	"or on Ubuntu load the AppArmor profile that docs/containers.md describes"
 
 // CanMount returns why this process cannot mount file systems, or nil.
 func CanMount() error {

@@ -2,19 +2,17 @@ package manual
 
 import (
 	"fmt"
+	"maps"
 	"regexp"
-	"slices"
 	"strings"
 	"testing"
 )
 
 const productionPage = "docs/production.md"
 
-var firstNodeSections = []string{"start-a-node", "prepare-the-primary", "describe-the-installation", "check-the-result"}
-
 func TestProductionTakesFewCommands(t *testing.T) {
 	chain := regexp.MustCompile("[;|&`]|\\$\\(")
-	first, further := 0, 0
+	counts := map[string]int{}
 	for _, b := range readPage(t, productionPage).blocks {
 		commands, err := b.commands()
 		if err != nil {
@@ -25,36 +23,99 @@ func TestProductionTakesFewCommands(t *testing.T) {
 				t.Errorf("line %d has several commands in one", c.line)
 			}
 		}
-		switch {
-		case slices.Contains(firstNodeSections, b.anchor):
-			first += len(commands)
-		case b.anchor == "add-a-node":
-			further += len(commands)
-		default:
-			t.Errorf("TestProduction_Slow does not run the block in line %d", b.line)
+		counts[b.anchor] += len(commands)
+	}
+	// These sections are all that TestProduction_Slow runs.
+	unknown := maps.Clone(counts)
+	for _, task := range []struct {
+		sections []string
+		limit    int
+	}{
+		{[]string{"start-a-node", "with-your-own-primary", "check-the-result"}, 10},
+		{[]string{"add-a-node"}, 4},
+		{[]string{"create-the-database"}, 9},
+	} {
+		total := 0
+		for _, section := range task.sections {
+			total += counts[section]
+			delete(unknown, section)
+		}
+		if total > task.limit {
+			t.Errorf("the sections %v take %d commands, want at most %d", task.sections, total, task.limit)
 		}
 	}
-	if first > 10 || further > 4 {
-		t.Errorf("the first node takes %d commands and a further one %d, want at most 10 and 4", first, further)
+	for section := range unknown {
+		t.Errorf("TestProduction_Slow does not run the section %s", section)
 	}
 }
 
 func TestProduction_Slow(t *testing.T) {
 	bin := machinePrograms(t)
 	t.Parallel()
-	r := newReader(t, bin, "db", "node1", "node2")
+	t.Run("on-the-nodes", func(t *testing.T) {
+		t.Parallel()
+		r := newBareReader(t, bin, "db1", "db2", "node1", "node2", "node3")
+		r.startFirstNode()
+		r.addNode("node2")
+		r.addNode("node3")
+		r.follow(productionPage, "create-the-database", "check-the-result")
+		r.checkProduction()
+		if mode := r.must("db2#", "stat -c %a /etc/everpage/primary.token"); mode != "600" {
+			t.Errorf("the token has the mode %s", mode)
+		}
+
+		url := regexp.MustCompile(`postgresql://\S+`).FindString(r.must("node1#", "everpage status"))
+		psql := fmt.Sprintf("PGPASSWORD='%s' psql '%s' -At", r.must("db1#", "cat /var/lib/everpage-primary/password"), url)
+		r.must("node1#", psql+" -c 'CREATE TABLE kept AS SELECT 4711 AS id'")
+		r.must("node1#", "everpage history fail-over")
+		r.awaitOutput(psql+" -c 'TABLE kept'", "4711")
+	})
+	t.Run("own-primary", func(t *testing.T) {
+		t.Parallel()
+		r := newReader(t, bin, "db", "node1", "node2")
+		r.startFirstNode()
+		r.follow(productionPage, "with-your-own-primary")
+		r.follow(productionPage, "check-the-result")
+		r.checkProduction()
+		r.addNode("node2")
+		r.awaitFlawlessDoctor()
+	})
+}
+
+func (r *reader) startFirstNode() {
 	r.noDoctor = true
 	r.startObjectStore()
-	r.follow(productionPage, firstNodeSections...)
+	r.follow(productionPage, "start-a-node")
+}
+
+// addNode runs the commands that the page shows for node2, with the name and the address of another node in its place.
+func (r *reader) addNode(name string) {
+	r.must(name+"#", "rm -r /etc/everpage/*") // the package is not installed yet
+	rename := strings.NewReplacer("node2", name, addresses["node2"], addresses[name])
+	for _, b := range readPage(r.t, productionPage).blocks {
+		if b.anchor != "add-a-node" {
+			continue
+		}
+		commands, err := b.commands()
+		if err != nil {
+			r.t.Fatal(err)
+		}
+		for _, c := range commands {
+			c.prompt, c.text = rename.Replace(c.prompt), rename.Replace(c.text)
+			if out, err := r.execute(c); err != nil {
+				r.t.Fatalf("%s:%d: %v\n%s %s\n%s", productionPage, c.line, err, c.prompt, c.text, out)
+			}
+		}
+	}
+	r.awaitOutput("everpage node list", name)
+}
+
+// checkProduction checks that each setting of the first node has taken effect.
+func (r *reader) checkProduction() {
 	r.awaitFlawlessDoctor()
 	r.awaitOutput("everpage retention show", "7d")
 	r.must("node1#", "everpage branch create dev; everpage branch exec dev -- psql -c 'SELECT 1'")
 	r.awaitOutput("everpage console --link", "127.0.0.1:8430")
-
-	r.must("node2#", "rm -r /etc/everpage/*") // the package is not installed yet
-	r.follow(productionPage, "add-a-node")
-	r.awaitOutput("everpage node list", "node2")
-	r.awaitFlawlessDoctor()
 }
 
 // The attach settings wait for the primary, and never overrule what has happened since.

@@ -1,8 +1,20 @@
 package manual
 
-import "testing"
+import (
+	"slices"
+	"testing"
+)
 
-var startSubject = subject{}
+var startSubject = subject{
+	elsewhere: map[string]string{
+		"docs/install.md":    "make long SUITE=package and the tests of deploy/test/package",
+		tutorialPage:         "TestTutorial_Slow",
+		productionPage:       "TestProduction_Slow",
+		"docs/containers.md": "make container-test",
+	},
+}
+
+const tutorialPage = "docs/tutorial.md"
 
 // The tutorial creates its own server and data, so it starts on an empty machine.
 func TestTutorial_Slow(t *testing.T) {
@@ -14,7 +26,18 @@ func TestTutorial_Slow(t *testing.T) {
 			r.noDoctor = true
 			r.rootless = name == "rootless"
 			r.unprivileged = name == "container"
-			r.follow("docs/tutorial.md")
+			if r.unprivileged {
+				r.follow(tutorialPage, "start-a-node", "without-fuse")
+				r.follow(tutorialPage, "open-a-shop", "undo-an-accident", "try-a-change-on-a-branch")
+				return
+			}
+			r.follow(tutorialPage, sectionsExcept(t, tutorialPage, "without-fuse")...)
+			// A mount that is left would keep the reader from deleting the directory.
+			r.awaitOutput("grep /tmp/tutorial /proc/mounts || echo no mount is left", "no mount is left")
 		})
 	}
+}
+
+func sectionsExcept(t *testing.T, path, anchor string) []string {
+	return slices.DeleteFunc(slices.Clone(readPage(t, path).anchors), func(a string) bool { return a == anchor })
 }
