@@ -92,7 +92,7 @@ func (e *examination) refused(action string, err error) error {
 	case err == nil, errors.Is(err, context.Canceled), errors.Is(err, context.DeadlineExceeded), errors.Is(err, ErrThrottled):
 		return err
 	case errors.Is(err, ErrAuth):
-		e.lack("grant the permissions in docs/reference/bucket-permissions.md", "it denies permission to %s (%v)", action, err)
+		e.lack("grant the permissions in docs/reference/store.md#permissions", "it denies permission to %s (%v)", action, err)
 	case !errors.Is(err, ErrUnavailable), errors.Is(err, errRangeIgnored), isFile, status >= 400 && status < 500 && status != 408 && status != 409:
 		e.lack("correct the store's URL or settings, or use another object store", "it cannot %s (%v)", action, err)
 	default:

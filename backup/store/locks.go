@@ -62,7 +62,7 @@ func (s *S3) ReviewLocks(ctx context.Context) []Problem {
 		return nil
 	}
 	first := slices.MinFunc(locks, func(a, b lock) int { return a.until.Compare(b.until) })
-	remedy := fmt.Sprintf("extend the locks of all current objects in %s regularly (PutObjectRetention); see docs/reference/versioned-buckets.md", s)
+	remedy := fmt.Sprintf("extend the locks of all current objects in %s regularly (PutObjectRetention); see docs/reference/store.md#extend-the-locks", s)
 	if period == 0 {
 		remedy = "give the bucket a default retention, and " + remedy
 	}

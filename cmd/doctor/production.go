@@ -72,7 +72,7 @@ func production(r *Report) []Fault {
 			Risk:   riskNoStore,
 			Fault:  "the history has no backup, and would be lost with the nodes' disks",
 			Cause:  "no node has an object store",
-			Cure:   `add "store: s3://BUCKET/PREFIX" to the configuration file of each node, and restart it (docs/storage.md)`,
+			Cure:   `add "store: s3://BUCKET/PREFIX" to the configuration file of each node, and restart it (docs/backup.md)`,
 			shared: riskNoStore,
 		})
 	}

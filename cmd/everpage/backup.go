@@ -24,7 +24,20 @@ func newBackup(g *globals) *cobra.Command {
 		Long: `Show and update the backup in the object store.
 
 Nodes that run with --store upload pages and WAL continuously, so no schedule is needed.
-"everpage verify" checks the backup, and "everpage serve --recover" rebuilds a cluster from it.`,
+"everpage verify" checks the backup, and "everpage serve --recover" rebuilds a cluster from it.
+
+The URL of a bucket, s3://BUCKET/PREFIX?OPTION=VALUE&..., has these options:
+
+  endpoint             URL of a service other than AWS S3
+  provider             s3, gcs, r2 or b2, if the endpoint's domain does not show it
+  region               region of the bucket (default: the one to which S3 redirects)
+  path-style           false puts the bucket in the host name (default: true with endpoint)
+  profile              profile in the credentials file
+  ca                   file with the authorities that sign the endpoint's certificate
+  storage-class        class of layers and whole WAL segments; not GLACIER or DEEP_ARCHIVE
+  sse, sse-key         server-side encryption, AES256 or aws:kms, and its KMS key
+  conditional-writes   false accepts a service that ignores If-None-Match
+  as-of                only read a versioned bucket, as it was at a time: 2026-03-01T14:05:00Z`,
 		Example: `  everpage backup list
   everpage backup now`,
 	}

@@ -50,7 +50,8 @@ prints its plan. If several timelines have commits of their own, it lists them a
 
 The source must have no history, or one that was imported: running the command again continues where
 that ends. A later "everpage attach" also continues it, and ends --follow. If the archive has a hole
-or a damaged segment, the history ends there and the command fails.`,
+or a damaged segment, the history ends there and the command fails. The parents of --work-dir must
+belong to accounts that you trust.`,
 		Example: `  everpage import /backups/base --restore-command 'cp /backups/wal/%f %p'
   everpage import --pgbackrest main --from 'yesterday 14:00'
   everpage import --pgbackrest main --primary 'host=db.example user=replicator' --dry-run

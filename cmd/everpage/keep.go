@@ -24,7 +24,10 @@ deleted, and takes only the space of the pages that have changed since. Its name
 clones, restores and all other commands that read one point in time.
 
 "everpage retention set --daily N --monthly N" adds and removes points automatically. They have
-names such as daily-2026-03-01 and monthly-2026-02.`,
+names such as daily-2026-03-01 and monthly-2026-02. At most 1,000 points of each kind can be kept.
+
+A point has the configuration files of its moment. The cluster keeps 512 kB of compressed changes to
+these files; if there are more, the oldest points get the nearest later version.`,
 		Example: `  everpage keep add before-migration
   everpage clone create old --name before-migration`,
 	}

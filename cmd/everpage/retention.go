@@ -33,7 +33,9 @@ LSN to which the horizon could advance now, the number of leases, and what keeps
 the policy requires.
 
 With an object store, also show how much of it the pages, the history, the WAL and the kept points
-take, and estimate the same for 30 days later, at the WAL rate of the last week.`,
+take, and estimate the same for 30 days later, at the WAL rate of the last week. "pages" is one
+version of each page, and "history" all later ones, including expired ones until their layers are
+merged. The estimate assumes that the database keeps its size, and leaves out garbage.`,
 		Example: `  everpage retention show
   everpage retention show -o json`,
 		Args: cobra.NoArgs,

@@ -1,5 +1,5 @@
 // Package replay runs a temporary standby on a private copy of a base backup, and feeds it verified WAL from an archive.
-// docs/internals/import.md describes the design.
+// docs/internals/store.md#imports describes the design.
 package replay
 
 import (

@@ -65,7 +65,7 @@ func TestBackupsOfEachMajor(t *testing.T) {
 	})
 }
 
-// testBackupCases follows docs/import.md. A twin database decides about the undo, and stock recoveries about the history.
+// testBackupCases follows the manual. A twin database decides about the undo, and stock recoveries about the history.
 func testBackupCases(t *testing.T, cases map[string]backupCase) {
 	seed := randtest.Seed(t)
 	for name, c := range cases {

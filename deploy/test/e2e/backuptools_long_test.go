@@ -27,14 +27,17 @@ type backupTool interface {
 
 // guide returns the line of the guide that contains a text, with example values replaced.
 func (f *backupFixture) guide(text string, replacements ...string) string {
-	page, err := os.ReadFile("../../../docs/import.md")
-	f.must(err)
-	for line := range strings.Lines(string(page)) {
-		if command, ok := strings.CutPrefix(line, "node1# "); ok && strings.Contains(command, text) {
-			return strings.NewReplacer(replacements...).Replace(strings.TrimSpace(command))
+	for path, heading := range map[string]string{"docs/backup.md": "## Import an existing backup", "docs/reference/store.md": "## Imports"} {
+		page, err := os.ReadFile("../../../" + path)
+		f.must(err)
+		_, section, _ := strings.Cut(string(page), heading)
+		for line := range strings.Lines(section) {
+			if command, ok := strings.CutPrefix(line, "node1# "); ok && strings.Contains(command, text) {
+				return strings.NewReplacer(replacements...).Replace(strings.TrimSpace(command))
+			}
 		}
 	}
-	f.Fatalf("docs/import.md has no command with %q", text)
+	f.Fatalf("the manual's sections on imports have no command with %q", text)
 	return ""
 }
 

@@ -76,11 +76,14 @@ func TestImperfectBuckets_Slow(t *testing.T) {
 
 // manualPolicies returns the IAM policies of the manual, by the anchors of their sections.
 func manualPolicies(t *testing.T) map[string]string {
-	page, err := os.ReadFile("../../../docs/reference/bucket-permissions.md")
+	page, err := os.ReadFile("../../../docs/reference/store.md")
 	noError(t, err)
 	policies := map[string]string{}
-	for _, m := range regexp.MustCompile("(?s)## ([^\n]+).*?```json(.*?)```").FindAllStringSubmatch(string(page), -1) {
-		policies[strings.ReplaceAll(strings.ToLower(m[1]), " ", "-")] = m[2]
+	policy := regexp.MustCompile("(?s)^([^\n]+).*?```json(.*?)```")
+	for section := range strings.SplitSeq(string(page), "\n### ") {
+		if m := policy.FindStringSubmatch(section); m != nil {
+			policies[strings.ReplaceAll(strings.ToLower(m[1]), " ", "-")] = m[2]
+		}
 	}
 	return policies
 }
@@ -111,7 +114,7 @@ func TestPoliciesOfTheManual_Slow(t *testing.T) {
 	createLockedBucket(t, server.Client(server.Admin), "bucket")
 	createLockedBucket(t, server.Client(server.Admin), "second")
 	policies := manualPolicies(t)
-	policies["pruning"] = strings.Replace(policies["the-second-copy"], `"s3:PutObject"`, `"s3:PutObject", "s3:DeleteObject"`, 1)
+	policies["pruning"] = strings.Replace(policies["writers-of-a-second-copy"], `"s3:PutObject"`, `"s3:PutObject", "s3:DeleteObject"`, 1)
 	clients := map[string]*s3.Client{}
 	var profiles []byte
 	for name, policy := range policies {
@@ -139,7 +142,7 @@ func TestPoliciesOfTheManual_Slow(t *testing.T) {
 	n.Must(t, "gc")
 	n.Must(t, "verify")
 
-	copyWithEnv(t, n, env, 0, second+"the-second-copy", "--store", original+"readers")
+	copyWithEnv(t, n, env, 0, second+"writers-of-a-second-copy", "--store", original+"readers")
 	doctorSays(t, n, storeIsFit, true)
 	copyWithEnv(t, n, env, 0, second+"pruning", "--store", original+"readers", "--prune", "--recheck")
 

@@ -13,7 +13,7 @@ import (
 )
 
 const (
-	versionsGuide = "docs/reference/versioned-buckets.md"
+	versionsGuide = "docs/reference/store.md"
 	guideAsOf     = "2026-03-01T14:05:00Z" // stands for the time that Everpage advises
 
 	lockedURL = "s3://bucket/prefix?endpoint=http://s3.example"
@@ -68,15 +68,15 @@ func TestBackupStandsAlone(t *testing.T) {
 
 	t.Log("recovering from the versions")
 	d.examples.shown[guideAsOf] = d.advisedTime()
-	d.follow(versionsGuide, "1-find-the-time", "2-restore-what-you-need-at-once", "3-copy-the-backup", "4-recover-the-cluster")
+	d.follow(versionsGuide, "read-an-emptied-bucket", "restore-from-the-versions", "copy-the-versions", "recover-from-the-new-location")
 	d.checkRecovered(newURL)
 
 	t.Log("recovering from the copy")
 	d.pids["node2"] = d.pids["node3"] // the guide runs on a fresh machine
 	d.exports["node2#"] += "export BACKUP='" + copyURL + "'\n"
-	d.follow(versionsGuide, "2-restore-what-you-need-at-once")
+	d.follow(versionsGuide, "restore-from-the-versions")
 	d.must("node2#", "echo 'store: "+copyURL+"' >>/etc/everpage/everpage.yaml")
-	d.follow(versionsGuide, "4-recover-the-cluster")
+	d.follow(versionsGuide, "recover-from-the-new-location")
 	d.checkRecovered(copyURL)
 }
 
@@ -105,7 +105,7 @@ func (d *disaster) startMinIO() {
 
 func (d *disaster) startCluster() {
 	d.preparePrimary()
-	for _, c := range manual.situations["docs/reference/sources.md#attach-a-second-server"] {
+	for _, c := range manual.situations["docs/attach.md#attach-a-second-server"] {
 		d.must(c.prompt, c.text)
 	}
 	d.must("node1#", "printf '%s\\n' 'store: "+lockedURL+"' 'store-key-file: "+storeKeys+"' 'archive-every: 1s' 'gc-grace: 2s' "+

@@ -1,6 +1,6 @@
 package sim
 
-// This file counts the requests that the nodes send to the object store, for docs/reference/store-costs.md.
+// This file counts the requests that the nodes send to the object store, for docs/reference/store.md#costs.
 
 import (
 	"fmt"
