@@ -61,6 +61,7 @@ type BeginTakeOver struct {
 }
 
 // MovedServer replaces the attached primary's connection string once a successor with an Address is followed.
+// Until then the nodes keep the old one, since the take-over may be given back.
 type MovedServer struct {
 	Conninfo string // may hold a password
 	Primary  string // server and role, for display

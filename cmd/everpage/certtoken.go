@@ -20,7 +20,10 @@ number of machines can use the token, until "everpage cert revoke NAME" ends it 
 certificates.
 
 These have the role primary: they can read all data of one source, and run and replace its primary,
-but cannot delete its history or its backup. A source that does not exist is created.`,
+but cannot delete its history or its backup. A source that does not exist is created.
+
+After "everpage cert rotate-ca", a token admits no new machine once the old authority has ended.
+"everpage cert list" shows that date.`,
 		Example: `  everpage cert token db > token
   everpage cert token billing-db --source billing > token`,
 		Args: cobra.ExactArgs(1),

@@ -57,7 +57,8 @@ Each flush of the WAL waits for a majority of the nodes, so no confirmed commit 
 
 With --create, a source without a database gets an empty one. The role postgres gets the password of
 --password-file, or else a new one in DIR/password. An existing primary is succeeded only after
-"everpage history hand-over". The nodes need an object store.
+"everpage history hand-over". The nodes need an object store. A new database has data checksums, the
+encoding UTF8, and the locale of the environment, or else C.UTF-8.
 
 The command prints a URL with which libpq finds the primary. With --http, a load balancer finds it
 by GET /primary. Options after -- go to postgres. The command sets fsync, wal_sync_method and
@@ -66,8 +67,20 @@ gets its configuration files, TLS keys and replication slots, and loses only wha
 disk would lose. While no majority of the nodes confirms this machine as the primary, its server is
 paused.
 
+--http needs neither TLS nor a login. /primary, and Patroni's /, /master, /leader and /read-write,
+succeed while the server admits clients. /readiness also succeeds on a spare that could take over,
+and /liveness while this command makes progress.
+
+Unless the configuration sets them, or includes a file outside the data directory, each start sets
+effective_cache_size to the memory, shared_buffers to 40% of that but at most --disk, and both
+effective_io_concurrency and maintenance_io_concurrency to 32. The memory is the machine's, divided
+among its agents, or the limit of the control group, less 256MB for the mount. A new database has
+full_page_writes = off in everpage.images.conf, until its settings allow a standby or an archive.
+
 DIR must be empty or absent at first. DIR/data is the data directory; do not start or stop a server
-there yourself. As root, the command runs the server as postgres.`,
+there yourself. As root, the command runs the server as postgres, and only root may be able to change
+the directories above DIR. With DIR as working directory, status and doctor find the nodes through
+DIR/everpage.yaml. On a machine without a node, they also find that of the systemd unit.`,
 		Example: `  everpage primary /var/lib/everpage-primary --disk 20GB --create --advertise db1:5432
   everpage primary /var/lib/everpage-primary --disk 20GB --advertise db2:5432 --token-file token
   everpage primary /srv/db --disk 1GB --advertise 127.0.0.1:5433 -- -c shared_buffers=1GB`,

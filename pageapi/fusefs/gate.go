@@ -7,6 +7,9 @@ package fusefs
 // Delaying the kernel's batches would stall a writer in balance_dirty_pages, with the inode lock that each query needs for its
 // lseek. But before a write takes that lock, it asks for the file's mode if that is stale (fuse_cache_write_iter). The answer can wait.
 // Since Linux 5.16, lseek and read ask for nothing, because the kernel owns the size, and stat and open ask without a file handle.
+//
+// A reader can still wait for that lock. Linux holds it while a checkpoint's fsync sends the file's buffered pages to the mount,
+// and while it throttles a writer that must reclaim memory at the limit of its cgroup.
 
 // admitBuffered is called for each batch of the kernel. That sends many of one file at once, whose delays must add up.
 func (t *tree) admitBuffered(n *node, bytes int) {

@@ -46,7 +46,7 @@ type Setup struct {
 }
 
 // NewHistoryOfManaged is Setup.NewHistory for "everpage primary", whose server gives the nodes no base backup.
-const NewHistoryOfManaged = `follow "A new history" in docs/reference/automatic-failover.md`
+const NewHistoryOfManaged = `follow "A new history" in docs/primary.md`
 
 // For returns the steps of the ways that Choose allows.
 func For(f Facts, s Setup) string {

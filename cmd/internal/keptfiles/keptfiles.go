@@ -1,5 +1,5 @@
 // Package keptfiles has the files of "everpage primary" that the WAL does not rebuild, and that a restart on a disk would keep.
-// Its mount stores each change on the nodes, and a successor gets them. docs/internals/kept-files.md has the protocol.
+// Its mount stores each change on the nodes, and a successor gets them. docs/internals/primary.md has the protocol.
 package keptfiles
 
 import (

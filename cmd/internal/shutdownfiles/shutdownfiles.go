@@ -1,6 +1,9 @@
 // Package shutdownfiles packs what a restart of PostgreSQL would keep, although the WAL does not have it: the configuration,
 // the replication slots, the statistics, and the list of pg_prewarm. The mount of a small primary sends that to the nodes,
 // and a clean move gives it to the successor.
+//
+// A pack is used only if it names the checkpoint with which the WAL ends, since a slot or a snapshot of another moment could decode
+// wrong rows. Only an admin can read one, since the statistics can include the texts of statements.
 package shutdownfiles
 
 import (

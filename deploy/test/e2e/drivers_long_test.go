@@ -2,7 +2,9 @@
 
 package e2e
 
-// This file runs the clients in deploy/test/drivers with the blocks of docs/reference/drivers.md.
+// This file runs the clients in deploy/test/drivers with the blocks of docs/primary.md. The page's remarks were found with
+// psycopg 3.2, SQLAlchemy 2.1, Django 6.0, JDBC 42.5 with HikariCP 2.7, pgx 5.14, Active Record 6.1 with pg 1.4, asyncpg 0.31 and
+// node-postgres 8.23. HikariCP needs a short validationTimeout, because it waits that long on each idle session in turn.
 
 import (
 	"encoding/pem"
@@ -26,7 +28,7 @@ import (
 )
 
 const (
-	driversPage   = "../../../docs/reference/drivers.md"
+	driversPage   = "../../../docs/primary.md"
 	driversSource = "../drivers"
 	driversCAFile = "everpage-ca.crt"
 
@@ -141,7 +143,7 @@ func newDriverSite(t *testing.T) *driverSite {
 		c.Wrapper = network.Enter(i)
 		period := slices.Index(c.Args, "--failover-after")
 		c.Args = slices.Delete(c.Args, period, period+2) // the page's promise is for the default
-		c.Args = append(c.Args, "--http", backend.HTTP, "--alias", "db.example,db1.example,db2.example")
+		c.Args = append(c.Args, "--http", backend.HTTP, "--alias", "proxy.example,db1.example,db2.example")
 	}
 	s.createOn(s.agents[0])
 	s.startSpare(s.agents[1])
@@ -155,7 +157,7 @@ func newDriverSite(t *testing.T) *driverSite {
 	noError(t, err)
 	s.proxyPort = proxyPort
 	s.hostsFile = filepath.Join(t.TempDir(), "hosts")
-	hosts := fmt.Sprintf("%s db.example\n%s db1.example\n%s db2.example\n", proxyHost, network.Address(0), network.Address(1))
+	hosts := fmt.Sprintf("%s proxy.example\n%s db1.example\n%s db2.example\n", proxyHost, network.Address(0), network.Address(1))
 	noError(t, os.WriteFile(s.hostsFile, []byte(hosts), 0o644))
 	return s
 }
@@ -163,8 +165,8 @@ func newDriverSite(t *testing.T) *driverSite {
 // block returns the first code block below a heading of the page.
 func (s *driverSite) block(heading string) string {
 	s.t.Helper()
-	_, section, _ := strings.Cut(s.page, "\n## "+heading+"\n")
-	section, _, _ = strings.Cut(section, "\n## ")
+	_, section, _ := strings.Cut(s.page, "\n### "+heading+"\n")
+	section, _, _ = strings.Cut(section, "\n##")
 	match := regexp.MustCompile("(?s)```\\w+\n(.*?)```").FindStringSubmatch(section)
 	if match == nil {
 		s.t.Fatalf("the page has no block below the heading %q", heading)
@@ -184,7 +186,7 @@ func (s *driverSite) wantPrintedOptions() {
 // exportAuthority runs the page's commands, and returns the file that they make.
 func (s *driverSite) exportAuthority() []byte {
 	dir := s.t.TempDir()
-	script := strings.ReplaceAll(s.block("Verify the server"), "node1# ", "")
+	script := strings.ReplaceAll(s.block("TLS"), "node1# ", "")
 	path := filepath.Dir(everpage) + ":" + os.Getenv("PATH")
 	outputIn(s.t, dir, "env", "PATH="+path, "EVERPAGE_SERVER="+s.servers(), "bash", "-ec", script)
 	authority := textOfFile(s.t, filepath.Join(dir, driversCAFile))
@@ -221,7 +223,7 @@ type driverClient struct {
 func (s *driverSite) startClient(d driverProgram, settings string, authority []byte) *driverClient {
 	t := s.t
 	dir := t.TempDir()
-	settings = strings.ReplaceAll(settings, "db.example:5432", "db.example:"+s.proxyPort)
+	settings = strings.ReplaceAll(settings, "proxy.example:5432", "proxy.example:"+s.proxyPort)
 	noError(t, os.WriteFile(filepath.Join(dir, "settings"), []byte(settings), 0o644))
 	noError(t, os.WriteFile(filepath.Join(dir, driversCAFile), authority, 0o644))
 	withHosts := []string{"unshare", "--mount", "sh", "-c", `mount --bind "$0" /etc/hosts && exec "$@"`, s.hostsFile}

@@ -26,7 +26,7 @@ import (
 //go:embed fetch.sh
 var fetchScript string
 
-// Machine is a copy of "everpage primary", or a member of Patroni.
+// Machine is an agent of "everpage primary", or a member of Patroni.
 type Machine struct {
 	SQL  string // host:port of its server
 	HTTP string // host:port at which it answers GET /primary
@@ -54,7 +54,7 @@ func Start(ctx context.Context, dir string, machines ...Machine) (*Proxy, error)
 }
 
 func (p *Proxy) start(ctx context.Context, dir string, machines []Machine) error {
-	program, err := fetch(ctx)
+	program, err := Fetch(ctx)
 	if err != nil {
 		return err
 	}
@@ -80,7 +80,8 @@ func (p *Proxy) start(ctx context.Context, dir string, machines []Machine) error
 	return p.await(ctx, internal)
 }
 
-func fetch(ctx context.Context) (program string, _ error) {
+// Fetch returns the path of the program, and fetches it first if it is not installed.
+func Fetch(ctx context.Context) (program string, _ error) {
 	cache, err := postgres.CacheDir(ctx)
 	if err != nil {
 		return "", err

@@ -1,5 +1,5 @@
 // Package failover is the nodes' side of take-overs and of "everpage primary". Any host of a source can serve each request,
-// because the decisions are in Raft. docs/internals/take-over.md and primary-lock.md have the protocols.
+// because the decisions are in Raft. docs/internals/primary.md has the protocols.
 //
 //	lock.go        the primary lock, and the seed of a new database
 //	view.go        what an agent is told

@@ -19,7 +19,8 @@ import (
 )
 
 // This file gathers the facts for succession.Decide. As the filter of the source's Connector, it keeps the receiver from
-// streaming from a server that is not followed, and makes all connections skip such a server among several hosts.
+// streaming from a server that is not followed, and makes all connections skip such a server among several hosts. That keeps
+// slots, settings and positions from being taken from a rehearsal on another attached host.
 
 // admission implements stream.Filter.
 type admission struct {
@@ -39,7 +40,7 @@ func (a *admission) Streams(address string) bool {
 	return status.State == stream.Streaming && status.Address == address
 }
 
-// Silent implements stream.Filter.
+// Silent implements stream.Filter. Such a host is tried last, or each connection to a successor would wait for the lost machine.
 func (a *admission) Silent(address string) bool {
 	_, ok := a.silent.Load(address)
 	return ok

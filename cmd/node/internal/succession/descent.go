@@ -1,7 +1,7 @@
 // Package succession decides which server may succeed a source's primary. All its functions are pure.
 //
 // [Decide] says whether the nodes follow a server by themselves, and [Assess] whether a take-over could lose commits.
-// docs/internals/take-over.md has the protocol.
+// docs/internals/primary.md has the protocol.
 package succession
 
 import (

@@ -1,6 +1,6 @@
 // Command pgx is a client of TestDriversOutliveASilentMachine. The others are in the directory above.
 //
-// Each client reads its block of docs/reference/drivers.md from the file "settings", and opens one pool. For each line
+// Each client reads its block of docs/primary.md from the file "settings", and opens one pool. For each line
 // of $STATEMENTS it starts a worker, which commits that statement for ever, and prints each result or error.
 package main
 
