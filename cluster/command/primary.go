@@ -56,11 +56,12 @@ type PrimaryAgent struct {
 // Lock is the primary lock. It is free if Tenure is empty.
 type Lock struct {
 	PrimaryAgent
-	Tenure    string // random, and new for each acquisition
-	Directory string // empty while the database is being created
-	Period    time.Duration
-	Renewed   uint64 // index of the last renewal
-	Starting  bool   `json:",omitempty"` // as in the last HoldLock
+	Tenure     string // random, and new for each acquisition
+	Directory  string // empty while the database is being created
+	Period     time.Duration
+	Renewed    uint64 // index of the last renewal
+	Starting   bool   `json:",omitempty"` // as in the last HoldLock
+	SilentPart string `json:",omitempty"` // likewise
 }
 
 // IsKnownAs accepts an agent's name, its host name, its address and the host of that.
@@ -149,6 +150,8 @@ type HoldLock struct {
 	Seed uint64 `json:",omitempty"`
 	// Starting says that its server accepts no connections yet. It requires fsm.SenderFormat.
 	Starting bool `json:",omitempty"`
+	// SilentPart is the part of the holder that does not respond, if any. It is only displayed, and requires fsm.SenderFormat.
+	SilentPart string `json:",omitempty"`
 }
 
 // LockStanding is the answer to HoldLock.

@@ -148,6 +148,7 @@ func holdLock(s *State, c *command.HoldLock) (command.LockStanding, error) {
 	}
 	s.acquire(c.Claim, c.Directory)
 	s.Primary.Lock.Starting = c.Starting
+	s.Primary.Lock.SilentPart = c.SilentPart
 	return command.LockHeld, nil
 }
 

@@ -283,6 +283,8 @@ func TestConsole(t *testing.T) {
 	b.until(`[...document.querySelectorAll('.chips button')].some((c) => c.textContent === 'before')`)
 	b.shows(".start + div", "everpage clone rm before --clones "+clones.Dir)
 	b.picture("time")
+	b.do(chromedp.Reload())
+	b.shows(".clone-list", "before", strings.Join(words, " "))
 
 	// Relations are listed with what they were, and those that were written to are on the map.
 	b.do(chromedp.Click(`nav a[href="#relations"]`))

@@ -12,7 +12,9 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"strconv"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -78,8 +80,13 @@ func TestConsoleOfLocalCluster(t *testing.T) {
 	link := regexp.MustCompile(`http://\S+`).FindString(cluster.run("console"))
 	b.do(chromedp.Navigate(link))
 	b.shows("h1", "The database is running")
-	b.shows(".card.primary", "cluster/primary", "MB on a disk of 256 MB")
-	b.shows(".card.server", "Spare", "ready", "primary2")
+	machine, err := os.Hostname()
+	if err != nil {
+		t.Fatal(err)
+	}
+	b.shows(".card.primary", machine, "cluster/primary", "% local", "MB on a disk of 256 MB")
+	b.shows(".card.server", "Spare", "ready", machine, "primary2")
+	b.shows(".verdict .command", "psql 'postgresql://postgres@127.0.0.1:", "target_session_attrs=read-write")
 	b.until(`document.querySelectorAll('.shard-map button').length === 64 && document.querySelectorAll('.shard-map .replica.full').length === 128`)
 	after := func(command string, condition string) {
 		t.Helper()
@@ -143,10 +150,21 @@ func TestConsoleOfLocalCluster(t *testing.T) {
 	b.fitsScreen()
 	b.picture("cluster-without-node")
 	after("restart node1", `!document.querySelector('.card.bad, .shard-map .unreachable') && document.querySelector('h1').textContent === 'The database is running'`)
+	if _, err := pgtest.Query(t.Context(), primary, "select pg_create_restore_point('before-move')"); err != nil {
+		t.Fatal(err)
+	}
+	history := b.historyBytes()
 	after("move", `document.querySelector('.card.primary.good')?.textContent.includes('primary2')`)
 	b.shows(".events", "node1 stopped responding", "node1 returned", "a new primary")
 	b.shows(".agents", "holder", "spare", "ready", "ANY 2", "after a shutdown")
+	b.shows(".alarms", "Last failover")
 	b.picture("cluster-after-move")
+	if now := b.historyBytes(); now < history/2 {
+		t.Errorf("the history had %d bytes before the move, and has %d", history, now)
+	}
+	b.do(chromedp.Click(`nav a[href="#time"]`))
+	b.until(`document.querySelectorAll('.branch').length > 1 && document.querySelectorAll('.chips .point ~ button').length === 1`)
+	b.do(chromedp.Click(`nav a[href="#overview"]`))
 
 	// Without two nodes, the page promises no restore, and says what hangs.
 	cluster.run("kill", "node2")
@@ -177,4 +195,70 @@ func TestConsoleOfLocalCluster(t *testing.T) {
 	if n := get[int](b, "localStorage.length"); n != 0 {
 		t.Errorf("another port can read %d stored values", n)
 	}
+}
+
+// historyBytes returns the size of the history, once the nodes have written some of it to disk.
+func (b *browser) historyBytes() int {
+	b.t.Helper()
+	var usage struct {
+		Bytes int `json:"history_bytes"`
+	}
+	eventually(b.t, func() (bool, string) {
+		err := json.Unmarshal([]byte(b.view("usage")), &usage)
+		return err == nil && usage.Bytes > 0, fmt.Sprint(usage, err)
+	})
+	return usage.Bytes
+}
+
+// pid reads the first line of a file in the cluster's directory.
+func (c localCluster) pid(file string) int {
+	c.t.Helper()
+	content, err := os.ReadFile(filepath.Join(c.dir, file))
+	if err != nil {
+		c.t.Fatal(err)
+	}
+	pid, err := strconv.Atoi(strings.Fields(string(content))[0])
+	if err != nil {
+		c.t.Fatal(err)
+	}
+	return pid
+}
+
+func (c localCluster) signal(pid int, signal syscall.Signal) {
+	c.t.Helper()
+	if err := syscall.Kill(pid, signal); err != nil {
+		c.t.Fatal(err)
+	}
+}
+
+// The headline names a missing spare, a frozen server or agent, and a missing primary.
+func TestConsoleOfAnAilingPrimary(t *testing.T) {
+	pgtest.NeedsServer(t)
+	build(t)
+	cluster := startLocalCluster(t)
+	b := openBrowser(t)
+	b.do(chromedp.Navigate(regexp.MustCompile(`http://\S+`).FindString(cluster.run("console"))))
+	b.shows("h1", "The database is running")
+	agent := cluster.pid("primary.pid")
+
+	cluster.signal(cluster.pid("primary2.pid"), syscall.SIGTERM)
+	b.shows(".verdict", "The database is running without a spare", "psql 'postgresql://")
+	b.picture("without-spare")
+
+	for _, frozen := range []struct {
+		part string
+		pid  int
+	}{{"server", cluster.pid("primary/data/postmaster.pid")}, {"agent", agent}} {
+		func() {
+			cluster.signal(frozen.pid, syscall.SIGSTOP)
+			defer cluster.signal(frozen.pid, syscall.SIGCONT)
+			b.shows(".verdict", "The primary does not respond", "The "+frozen.part+" on ", "No spare is ready")
+			b.shows(".card.primary.bad", "not responding")
+		}()
+		b.shows("h1", "The database is running without a spare")
+	}
+
+	cluster.signal(agent, syscall.SIGTERM)
+	b.shows(".verdict", "No primary is running", "No spare is ready")
+	b.picture("without-primary")
 }

@@ -21,6 +21,9 @@ type Ask func(ctx context.Context, w io.Writer, args ...string) error
 // ErrDenied says that the console's user has no certificate for what a view shows.
 var ErrDenied = errors.New("permission denied")
 
+// ErrOutOfWindow says that a view has asked for more history than there is.
+var ErrOutOfWindow = errors.New("outside the history")
+
 const (
 	greetingTime = 10 * time.Second // for a request to arrive
 	idleTime     = time.Minute      // between the requests of a connection

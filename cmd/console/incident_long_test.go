@@ -198,8 +198,9 @@ func TestConsoleInAnIncident(t *testing.T) {
 	b.picture("incident-conflict")
 	b.do(chromedp.Click(`.way button`))
 	file := "undo-" + in.update + "-merge.sql"
-	b.shows(".outcome", "The undo script is ready", "wrote 1,200 rows", "psql -h HOST -U postgres -X -f "+file+" shop",
+	b.shows(".outcome", "The undo script is ready", "wrote 1,200 rows", "psql -h 127.0.0.1 -p ", " -U postgres -X -f "+file+" shop",
 		"The undo may be incomplete", "shop.public.cart")
+	b.isOnScreen(".outcome .command")
 	b.picture("incident-script")
 	script := downloaded(t, downloads, file)
 

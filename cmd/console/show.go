@@ -90,13 +90,21 @@ func (s *server) show(w http.ResponseWriter, r *http.Request, v view) {
 	}
 }
 
+// failure is the answer for a command that has failed.
+type failure struct {
+	Error       string `json:"error"`
+	Denied      bool   `json:"denied,omitempty"`
+	OutOfWindow bool   `json:"out_of_window,omitempty"`
+}
+
 // showFailure answers with the error of a command.
 func showFailure(w http.ResponseWriter, err error) {
-	if errors.Is(err, ErrDenied) {
-		answer(w, http.StatusForbidden, map[string]any{"error": err.Error(), "denied": true})
-		return
+	f := failure{Error: err.Error(), Denied: errors.Is(err, ErrDenied), OutOfWindow: errors.Is(err, ErrOutOfWindow)}
+	code := http.StatusBadGateway
+	if f.Denied {
+		code = http.StatusForbidden
 	}
-	refuse(w, http.StatusBadGateway, err.Error())
+	answer(w, code, f)
 }
 
 // showLive answers with a recent status of a source, and the samples that are newer than the field "after".

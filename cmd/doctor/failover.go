@@ -58,6 +58,12 @@ func failover(r *Report) (list []Fault) {
 			Cure: "after the maintenance: everpage history fail-over --cancel", warning: view.Holder != nil,
 		})
 	}
+	if part := r.Status.Primary.SilentPart; part != "" {
+		list = append(list, Fault{
+			Fault: "the primary does not respond", Cause: "the " + part + " on " + view.Holder.GetName() + " has been silent for some seconds",
+			Cure: "examine that machine; if the silence lasts, a spare takes over", warning: hasSpare,
+		})
+	}
 	if level := r.Status.Primary.OverriddenWalLevel; level != "" {
 		list = append(list, Fault{
 			Fault: "the server runs with wal_level = " + level + ", although its configuration says minimal",

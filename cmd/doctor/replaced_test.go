@@ -16,12 +16,14 @@ func TestRestoreIsAdvisedBeforeAttachIfAnEmptyServerMayAnswer(t *testing.T) {
 		follow := &pb.FollowStatus{State: state, Message: message, ConsistentLsn: 1}
 		return &Report{Status: &pb.StatusResponse{Follow: follow}, Primary: checks, PrimaryError: failure}
 	}
+	otherSystem := reportOf("stopped", stream.ErrSystem.Error()+"\nrun everpage attach", nil, "")
+	otherSystem.Status.Follow.Reason = pb.Reason_REASON_OTHER_SYSTEM
 	for name, r := range map[string]*Report{
 		"it refuses the password": reportOf("waiting", "", lacks(stream.NeedPassword), ""),
 		"it refuses replication":  reportOf("waiting", "", lacks(stream.NeedHBA), ""),
 		"it lacks the attribute":  reportOf("waiting", "", lacks(stream.NeedRole), ""),
 		"it refuses everything":   reportOf("waiting", "", nil, "no pg_hba.conf entry"),
-		"it admits the node":      reportOf("stopped", stream.ErrSystem.Error()+"\nrun everpage attach", nil, ""),
+		"it admits the node":      otherSystem,
 	} {
 		faults := primary(r)
 		if len(faults) != 1 {

@@ -193,11 +193,13 @@ func serveConsoleOfNode(ctx context.Context, serve *cobra.Command, g *globals, s
 	return console.Serve(ctx, site, g.asker(serve), access, nil)
 }
 
-// deniedView is an error of a command that the user has no right to.
-type deniedView struct{ error }
+// viewError is the error of a command, with the kind by which the console knows it.
+type viewError struct {
+	error
+	kind error
+}
 
-// Unwrap lets the console know it.
-func (e *deniedView) Unwrap() []error { return []error{e.error, console.ErrDenied} }
+func (e *viewError) Unwrap() []error { return []error{e.error, e.kind} }
 
 // viewCloneFlags are the flags for clones that the command which runs a console passes on to its views.
 var viewCloneFlags = []string{"clones", "user", "pg-bin", "without", "allow-read", "allow-network", "allow-node-account", "allow-no-sandbox"}
@@ -254,8 +256,11 @@ func (g *globals) asker(cmd *cobra.Command) console.Ask {
 		root.SetErr(io.Discard)
 		root.SetArgs(append(flags, args...))
 		err = root.ExecuteContext(ctx)
-		if pageapi.CodeOf(err) == pageapi.Denied {
-			return &deniedView{err}
+		switch pageapi.CodeOf(err) {
+		case pageapi.Denied:
+			return &viewError{err, console.ErrDenied}
+		case pageapi.OutOfWindow:
+			return &viewError{err, console.ErrOutOfWindow}
 		}
 		return ended(ctx, err)
 	}

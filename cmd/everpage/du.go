@@ -48,9 +48,9 @@ func newDU(g *globals) *cobra.Command {
 		Long: `Show the disk space used by the history of each relation, largest first, next to the relation's
 current size.
 
-The figures count one compressed copy of all retained page versions. Versions that are still in
-memory are not counted. A relation that no longer exists is shown by number, as
-tablespace/database/relation.
+The figures count one compressed copy of all retained page versions, including those from before
+failovers. Versions that are still in memory are not counted. A relation that no longer exists is
+shown by number, as tablespace/database/relation.
 
 If the cluster has several sources and --source is not set, a table of all of them follows. Its
 column OBJECT STORE counts pages, not WAL.`,

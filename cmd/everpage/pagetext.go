@@ -14,21 +14,22 @@ import (
 // This file shows a page as the extension pageinspect does: header, line pointers, and for a heap page the tuple headers.
 
 type pageView struct {
-	Page     string     `json:"page"`
-	Relation string     `json:"relation,omitempty"`
-	At       pg.LSN     `json:"at"`
-	LSN      pg.LSN     `json:"lsn"`
-	Checksum uint16     `json:"checksum"`
-	Flags    uint16     `json:"flags"`
-	Lower    uint16     `json:"lower"`
-	Upper    uint16     `json:"upper"`
-	Special  uint16     `json:"special"`
-	PageSize int        `json:"pagesize"`
-	Version  int        `json:"version"`
-	PruneXID uint32     `json:"prune_xid"`
-	New      bool       `json:"new"`
-	Items    []itemView `json:"items"`
-	Route    *pageRoute `json:"route,omitempty"`
+	Page     string        `json:"page"`
+	Relation string        `json:"relation,omitempty"`
+	At       pg.LSN        `json:"at"`
+	LSN      pg.LSN        `json:"lsn"`
+	Checksum uint16        `json:"checksum"`
+	Flags    uint16        `json:"flags"`
+	Lower    uint16        `json:"lower"`
+	Upper    uint16        `json:"upper"`
+	Special  uint16        `json:"special"`
+	PageSize int           `json:"pagesize"`
+	Version  int           `json:"version"`
+	PruneXID uint32        `json:"prune_xid"`
+	New      bool          `json:"new"`
+	Items    []itemView    `json:"items"`
+	Metapage *metapageView `json:"metapage,omitempty"` // in place of Items
+	Route    *pageRoute    `json:"route,omitempty"`
 }
 
 type itemView struct {
@@ -103,6 +104,11 @@ func pageJSON(s shownPage) pageView {
 		return v
 	}
 	isHeap := p.Special() == pg.BlockSize
+	if !isHeap && key.Block == 0 {
+		if v.Metapage = metapageOf(p); v.Metapage != nil {
+			return v
+		}
+	}
 	for i := range p.ItemCount() {
 		self := heap.TID{Block: s.block, Item: pg.OffsetNumber(i + 1)}
 		id := p.Item(self.Item)
@@ -132,6 +138,13 @@ func pageText(w io.Writer, s shownPage) error {
 	}
 	fmt.Fprintf(w, "lsn %s  checksum %d  flags 0x%04X  lower %d  upper %d  special %d  pagesize %d  version %d  prune_xid %d\n\n",
 		v.LSN, v.Checksum, v.Flags, v.Lower, v.Upper, v.Special, v.PageSize, v.Version, v.PruneXID)
+	if v.Metapage != nil {
+		rows := [][]string{{"metapage of", v.Metapage.Method}}
+		for _, f := range v.Metapage.Fields {
+			rows = append(rows, []string{f.Name, strconv.FormatUint(f.Value, 10)})
+		}
+		return columns(w, rows...)
+	}
 	rows := [][]string{{"LP", "OFF", "FLAGS", "LEN", "XMIN", "XMAX", "FIELD3", "CTID", "INFOMASK2", "INFOMASK", "HOFF", "STATE"}}
 	for _, i := range v.Items {
 		row := []string{strconv.Itoa(i.LP), strconv.Itoa(i.Offset), lpFlagNames[i.Flags], strconv.Itoa(i.Length)}

@@ -12,7 +12,9 @@ import (
 
 // agentsView is the part of status that concerns "everpage primary".
 type agentsView struct {
-	Holder       *pb.PrimaryAgent   `json:"holder"` // nil if the lock is free
+	RunsDatabase bool               `json:"runs_database"`         // an agent has made the current primary
+	Holder       *pb.PrimaryAgent   `json:"holder"`                // nil if the lock is free
+	SilentPart   string             `json:"silent_part,omitempty"` // of the holder
 	Spares       []*pb.PrimaryAgent `json:"spares"`
 	URL          string             `json:"url,omitempty"`
 	Setting      string             `json:"synchronous_standby_names,omitempty"`
@@ -38,7 +40,8 @@ func agentsJSON(st *pb.PrimaryStatus) *agentsView {
 	view := st.View
 	v := &agentsView{
 		Holder: view.Holder, Spares: append([]*pb.PrimaryAgent{}, view.Spares...), Setting: st.Setting, Changing: st.QuorumChanges,
-		Refusal: view.Refusal, Ordered: view.Order != nil, Suspended: st.Suspended,
+		Refusal: view.Refusal, Ordered: view.Order != nil, Suspended: st.Suspended, SilentPart: st.SilentPart,
+		RunsDatabase: view.Phase == pb.PrimaryView_PHASE_MANAGED,
 	}
 	if view.Holder != nil {
 		v.URL = primary.URL(view)
@@ -60,6 +63,9 @@ func (v *agentsView) rows() (rows [][]string) {
 		add("holder", "none")
 	} else {
 		add("holder", "%s at %s", v.Holder.Name, v.Holder.Address)
+	}
+	if v.SilentPart != "" {
+		add("holder", "its %s does not respond", v.SilentPart)
 	}
 	for _, spare := range v.Spares {
 		if spare.Problem == "" {

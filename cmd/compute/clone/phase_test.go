@@ -99,7 +99,7 @@ func TestTransitionsAreStored(t *testing.T) {
 func TestTransitionsWithoutWrites(t *testing.T) {
 	h := storeClone(t, `"unsorted": null`)
 	k := keeperOf(t, h, "")
-	if err := os.Mkdir(h.spec("a")+".new", 0o700); err != nil {
+	if err := errors.Join(os.Remove(h.spec("a")), os.Mkdir(h.spec("a"), 0o700)); err != nil {
 		t.Fatal(err)
 	}
 	if err := k.enter(Ready, nil); err == nil || k.phase != Unchecked || k.clone.Phase != Unchecked {

@@ -32,6 +32,8 @@ const (
 	// blamedAfter is the silence after which a part is taken for the cause that one which depends on it is stuck. Their probes
 	// are not simultaneous.
 	blamedAfter = stuckAfter / 2
+	// reportedAfter is the silence after which the nodes are told, so that they can warn.
+	reportedAfter = 3 * probeEvery
 	// healthTick is how often the silence is counted. A longer gap counts as one, since this process has not run either.
 	healthTick = time.Second
 
@@ -88,6 +90,16 @@ func (h *health) count(parts []Part) Part {
 		}
 		if h.silence[part] >= stuckAfter {
 			return cause
+		}
+	}
+	return ""
+}
+
+// silentPart returns the first part that has missed some probes, or "".
+func (h *health) silentPart() Part {
+	for _, part := range Parts {
+		if h.silenceOf(part) >= reportedAfter {
+			return part
 		}
 	}
 	return ""

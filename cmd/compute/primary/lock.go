@@ -30,9 +30,10 @@ type lock struct {
 	progress   *progress
 	claim      *pb.LockClaim
 	period     time.Duration
-	hasStarted atomic.Bool   // its server accepts connections
-	changed    chan struct{} // receives after each answer
-	due        chan struct{} // asks for a renewal at once
+	hasStarted atomic.Bool            // its server accepts connections
+	health     atomic.Pointer[health] // nil until its server runs
+	changed    chan struct{}          // receives after each answer
+	due        chan struct{}          // asks for a renewal at once
 	stop       func()
 
 	mu   sync.Mutex
@@ -73,6 +74,9 @@ func (l *lock) run(ctx context.Context, req *pb.HoldLockRequest) {
 		asked := time.Now()
 		pause := renewRetry
 		req = &pb.HoldLockRequest{Claim: req.Claim, Directory: req.Directory, Seed: req.Seed, Starting: !l.hasStarted.Load()}
+		if h := l.health.Load(); h != nil {
+			req.SilentPart = string(h.silentPart())
+		}
 		isStuck := l.progress.isOverdue() && l.state().succession == pb.HoldLockResponse_SUCCESSION_SPARE
 		if !isStuck && l.renew(ctx, req, asked) {
 			pause = l.period/renewalsPerPeriod - time.Since(asked)

@@ -76,6 +76,7 @@ func (r *runner) serve(ctx context.Context, l *lock, id string) error {
 	e := events{streamed: make(chan struct{}), giveWay: make(chan struct{}, 1), stranded: make(chan struct{}, 1)}
 	attending, stop := context.WithCancel(context.WithoutCancel(ctx)) // a shutdown needs the nodes too
 	h := &holding{lock: l, server: server, health: startProbes(attending, server)}
+	l.health.Store(h.health)
 	var attendant sync.WaitGroup
 	attendant.Go(func() { r.attend(attending, h, id, e) })
 	defer attendant.Wait()

@@ -2,7 +2,7 @@
 import { acting, askWhole, count, h, linkTo, moment, problem, put, sentence, table, working } from './dom.js';
 import { candidateCount, candidates } from './candidates.js';
 import { happenings, identifier, lines, missing, notes, partial, routineOf, searched, status, totalOf, transactionLink } from './changes.js';
-import { field, lineageOf, searchForm, spanFields, spanHelp } from './search.js';
+import { field, lineageOf, searchForm, spanFields, spanHelp, withinHistory } from './search.js';
 
 const linesShown = 4; // of the tables or events of one transaction
 
@@ -19,7 +19,7 @@ export default async function accidents(root, { signal, report, fields }) {
       h('p', {}, h('button', { type: 'submit' }, 'Search')), h('p', { class: 'quiet' }, spanHelp)),
     result);
   try {
-    const found = await search(name, span, stop);
+    const found = await withinHistory(span, (part) => search(name, part, stop), stop);
     const branch = await lineageOf(found, stop);
     result.replaceChildren(h('div', {}, h('p', { class: 'quiet' }, searched(found, branch)), shortfall(found), candidates(found, branch),
       routineOf(found), name && writers(found, branch), notes(found)));

@@ -92,7 +92,7 @@ chooser.addEventListener('change', () => {
   location.assign(link);
 });
 
-// learnSources fills the list of sources in the header. Errors are left to the views: older nodes list no sources.
+// learnSources fills the list of sources in the header. Errors are left to the views.
 async function learnSources() {
   const found = await ask('sources', { source: '' }).catch(() => null);
   if (!found) return;

@@ -182,9 +182,9 @@ const aboutCluster = /^everpage (serve|node|cluster|cert|source|store|console --
 
 async function read(response) {
   if (response.ok) return response;
-  const { error, denied, login: told } = await response.json().catch(() => ({ error: response.statusText }));
+  const { error, denied, out_of_window: outOfWindow, login: told } = await response.json().catch(() => ({ error: response.statusText }));
   login = told ?? login;
-  throw Object.assign(new Error(error), { closed: response.status === 401, denied });
+  throw Object.assign(new Error(error), { closed: response.status === 401, denied, outOfWindow });
 }
 
 // The token is kept in the storage of this origin, which pages on other ports cannot read. If the browser refuses that
@@ -214,8 +214,12 @@ const signed = (options) => ({ ...options, headers: { 'X-Everpage-Token': stored
 export async function enter() {
   const given = location.hash.match(/^#token=(.+)/);
   if (given) history.replaceState(null, '', '/');
-  const response = await read(await fetch('/session', given ? { method: 'POST', body: given[1] } : signed()));
-  const session = await response.json();
+  let response = await fetch('/session', given ? { method: 'POST', body: given[1] } : signed());
+  if (given && !response.ok) { // this browser may be the one that has used the link
+    const resumed = await fetch('/session', signed());
+    if (resumed.ok) response = resumed;
+  }
+  const session = await (await read(response)).json();
   storeToken(session.token);
   ({ endpoint, login } = session);
   flags = session.flags.match(flagWithValue) ?? [];

@@ -1,5 +1,5 @@
 // The headline of the Overview: the worst finding. The status shows some faults within seconds, and doctor the others.
-import { command, count, h, moment, put, seconds, sentence, size, span } from './dom.js';
+import { command, count, h, moment, put, quote, seconds, sentence, size, span } from './dom.js';
 import { byName, commitsWait, failingDuties, hasQuorum, isFollowed, isPaused, isUp } from './nodes.js';
 import { sign } from './sign.js';
 
@@ -12,9 +12,13 @@ export function headline() {
   const alarms = h('div', { class: 'alarms' });
   const explanation = h('div');
   const reach = h('p', { class: 'window' });
-  const say = ({ state, text, detail, line }) => {
+  const say = ({ state, text, detail, line, url }) => {
     put(title, [state, text], () => h('h1', {}, sign(state), text));
-    put(explanation, [detail, line], () => [detail && h('p', {}, sentence(detail)), line && command(line)]);
+    put(explanation, [detail, line, url], () => [
+      detail && h('p', {}, sentence(detail)),
+      line && command(line),
+      url && h('div', { class: 'url' }, command(`psql ${quote(url)}`)),
+    ]);
   };
   return {
     section: h('section', { class: 'verdict' }, h('div', { class: 'title' }, title, alarms), explanation, reach),
@@ -52,6 +56,8 @@ function worst(facts) {
   const { status, history } = facts;
   const { follow, recoverable } = status;
   if (history === null && follow.state === 'detached') return withoutHistory(status);
+  const outage = hasQuorum(status) && ofHolder(status);
+  if (outage) return { state: 'bad', ...outage };
   const fault = worstFault({ ...facts, history: history === 'denied' ? null : history });
   if (fault) return { state: 'bad', ...fault };
 
@@ -63,7 +69,27 @@ function worst(facts) {
   if (history === 'denied') return { state: 'wait', text: 'Node and replication status', detail: 'Viewing the history requires a certificate with the reader role.' };
   if (history === null) return { state: 'wait', text: 'The node that was asked has not opened the history yet' };
   if (history.unproven.length) return { state: 'wait', text: 'History has no gaps, but part of it cannot be restored', detail: history.unproven.join('; ') };
-  return { state: 'good', text: status.managed_primary?.holder ? 'The database is running' : 'History is intact' };
+  if (!status.managed_primary?.holder) return { state: 'good', text: 'History is intact' };
+  const { spares, url, failover_suspended: suspended } = status.managed_primary;
+  if (spares.length === 0) return { state: 'wait', text: 'The database is running without a spare', url };
+  if (suspended) return { state: 'wait', text: 'The database is running, and failover is suspended', url };
+  return { state: 'good', text: 'The database is running', url };
+}
+
+// ofHolder finds that the server of "everpage primary" is absent or silent. That is the cause of whatever else the nodes report.
+function ofHolder(status) {
+  const managed = status.managed_primary;
+  if (!managed) return undefined;
+  const { holder, silent_part: part } = managed;
+  if (part) return { text: 'The primary does not respond', detail: `The ${part} on ${holder.name} is silent. ${outlook(managed)}` };
+  if (!holder && managed.runs_database) return { text: 'No primary is running', detail: outlook(managed) };
+  return undefined;
+}
+
+function outlook({ spares, refusal, failover_suspended: suspended }) {
+  if (suspended) return 'Failover is suspended.';
+  if (refusal) return `A failover would be refused: ${refusal}`;
+  return spares.some((spare) => !spare.problem) ? 'A spare is ready to take over.' : 'No spare is ready to take over.';
 }
 
 // withoutHistory suggests an attach, unless a node has failed to attach the primary of its settings.

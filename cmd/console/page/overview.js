@@ -1,5 +1,5 @@
 // Overview: a live picture of the servers, the nodes and the shards. The findings and the details follow below it.
-import { ask, clock, count, h, put, size, table } from './dom.js';
+import { ask, clock, count, h, put, size, stamp, table } from './dom.js';
 import { recentAccidents } from './accidents.js';
 import { checks } from './checks.js';
 import { agents } from './agents.js';
@@ -19,7 +19,7 @@ const situation = (status) => JSON.stringify([
   status.nodes.map((n) => [n.name, stateOf(n)]),
   failingDuties(status).some((d) => d.failure.fault),
   status.leases?.some((l) => l.mount?.problem),
-  status.managed_primary && [status.managed_primary.holder, status.managed_primary.spares, status.managed_primary.refusal],
+  status.managed_primary && [status.managed_primary.holder, status.managed_primary.spares, status.managed_primary.silent_part, status.managed_primary.refusal],
 ]);
 
 const importState = ({ follow, recoverable }) => JSON.stringify([follow.consistent_lsn, Boolean(recoverable.newest_time)]);
@@ -52,7 +52,12 @@ export default function overview(root, { every, onNews, signal }) {
     picture.show(status, doctor.concerned());
     if (history === undefined) return;
     const facts = { status, history, faults: doctor.findings() };
-    verdict.show(facts, [{ text: doctor.summary(), target: doctor.section }, { text: accidentSummary, target: recent }]);
+    const last = status.managed_primary?.last_failover;
+    verdict.show(facts, [
+      { text: doctor.summary(), target: doctor.section },
+      { text: last && `Last failover ${stamp(Date.parse(last.time) / 1000)}`, target: failover.section },
+      { text: accidentSummary, target: recent },
+    ]);
   };
   const doctor = checks(signal, showFindings);
   const accidents = recentAccidents(signal, (open, searched) => {

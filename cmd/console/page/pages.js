@@ -1,5 +1,5 @@
 // Pages: every version of a page as a picture of its 8 KiB, with what each WAL record changed.
-import { ask, breakable, bytes, count, h, lsn, moment, put, s, sentence, size } from './dom.js';
+import { ask, breakable, bytes, count, h, linkTo, moment, put, s, sentence, size } from './dom.js';
 
 const pageSize = 8192;
 const wide = 128; // bytes in a row of the picture
@@ -40,12 +40,18 @@ export default function pages(root, { every, signal, fields, report }) {
     ]);
   };
   load().then(() => {
-    const asked = relations.find((r) => r.relation === fields.get('rel')) || relations.find(user);
-    if (asked) open(asked, Number(fields.get('block')) || 0);
+    const name = fields.get('rel');
+    const asked = relations.find((r) => (name ? [addressOf(r), r.name].includes(name) : user(r)));
+    if (asked) read(asked, Number(fields.get('block')) || 0);
+    else if (name) page.replaceChildren(h('p', { class: 'problem', role: 'alert' }, h('bdi', {}, name), ' has no pages at this position. It is empty, unlogged, or does not exist.'));
   }, report);
 
+  const open = (r, block) => {
+    history.pushState(null, '', linkTo('pages', { rel: addressOf(r), block, lsn: at, branch }));
+    read(r, block);
+  };
   let turn = 0;
-  const open = async (r, block) => {
+  const read = async (r, block) => {
     const mine = ++turn;
     opened = r;
     for (const b of found.querySelectorAll('button')) b.setAttribute('aria-pressed', String(b.dataset.name === r.name));
@@ -58,8 +64,13 @@ export default function pages(root, { every, signal, fields, report }) {
   };
 }
 
+const forkOf = (r) => r.name.match(/_(fsm|vm|init)$/)?.[1];
+
+// addressOf names a main fork by its relation, and any other by its file.
+const addressOf = (r) => (r.relation && !forkOf(r) ? r.relation : r.name);
+
 function title(r) {
-  const fork = r.name.match(/_(fsm|vm|init)$/)?.[1];
+  const fork = forkOf(r);
   return (r.relation || r.name) + (fork && r.relation ? ` (${{ fsm: 'free space map', vm: 'visibility map', init: 'init fork' }[fork]})` : '');
 }
 
@@ -86,7 +97,7 @@ function browse(el, r, block, branch, versions, open, report) {
     const at = versions[i].lsn;
     if (!seen.has(at)) {
       const which = { rel: r.name, block, lsn: at, branch };
-      const all = Promise.all([ask('page', which), bytes('bytes', which), ask('lsn', { lsn: at, branch })]);
+      const all = Promise.all([ask('page', which), bytes('bytes', which)]);
       seen.set(at, all);
       all.catch(() => seen.delete(at));
     }
@@ -99,17 +110,15 @@ function browse(el, r, block, branch, versions, open, report) {
     older.disabled = i === 0;
     newer.disabled = i === versions.length - 1;
     try {
-      const [[page, now, beside], before] = await Promise.all([version(i), i > 0 ? version(i - 1) : null]);
+      const [[page, now], before] = await Promise.all([version(i), i > 0 ? version(i - 1) : null]);
       if (mine !== turn) return;
       const changes = before ? differences(before[1], now) : [];
       const changed = changes.reduce((n, [from, to]) => n + to - from, 0);
-      const commits = beside.around.filter((e) => e.kind === 'commit');
-      const past = commits.filter((e) => lsn(e.end_lsn) <= lsn(versions[i].lsn)).at(-1);
-      const when = versions[i].earlier ? ' or earlier' : past ? [' after the commit at ', moment(past.time)] : commits.length ? [' before the commit at ', moment(commits[0].time)] : '';
+      const when = commitOf(versions[i]);
       about.replaceChildren(
         h('p', {}, h('strong', {}, recordNames[versions[i].record] || versions[i].record), h('span', { class: 'lsn' }, ` ${versions[i].lsn}`), h('span', { class: 'quiet' }, when)),
         h('p', { class: 'quiet' }, `Version ${i + 1} of ${versions.length === most ? `the newest ${most}` : versions.length}. `, before ? `${count(changed, 'byte')} changed. ` : versions.length === most ? '' : 'This is the oldest retained version. ',
-          page.new ? 'The page is empty.' : `${count(page.items.length, 'line pointer')}, ${size(page.upper - page.lower)} free.`));
+          summaryOf(page)));
       picture.replaceChildren(draw(page, changes));
       items.replaceChildren(table(page, changes));
       items.scrollTop = Math.max(0, (items.querySelector('.touched')?.offsetTop ?? 0) - 80);
@@ -119,6 +128,18 @@ function browse(el, r, block, branch, versions, open, report) {
     }
   };
   show();
+}
+
+// commitOf tells which transaction wrote a version. An image does not record that.
+function commitOf({ earlier, xid, time }) {
+  if (earlier) return ' or earlier';
+  return xid > 0 && [` by transaction ${xid}`, time && [', committed at ', moment(time)]];
+}
+
+function summaryOf(page) {
+  if (page.new) return 'The page is empty.';
+  if (page.metapage) return `This is the metapage of a ${page.metapage.access_method} index.`;
+  return `${count(page.items.length, 'line pointer')}, ${size(page.upper - page.lower)} free.`;
 }
 
 // differences are the ranges of bytes that differ, joined where fewer than four bytes lie between.
@@ -154,14 +175,18 @@ function draw(page, changes) {
   const label = page.new ? 'An empty page' : `The page: ${stored.length} tuples between byte ${page.upper} and ${page.special}, free from byte ${page.lower}`;
   return s('svg', { viewBox: `0 0 ${wide} ${pageSize / wide}`, preserveAspectRatio: 'none', role: 'img', 'aria-label': label },
     !page.new && [
-      strips(0, 24, { class: 'header' }), strips(24, page.lower, { class: 'pointers' }),
+      strips(0, 24, { class: 'header' }), strips(24, page.lower, { class: page.metapage ? 'header' : 'pointers' }),
       stored.map((i, n) => strips(i.lp_off, i.lp_off + i.lp_len, { class: `tuple${n % 2 ? ' odd' : ''}${ended(i.tuple) ? ' ended' : ''}` })),
       strips(page.special, pageSize, { class: 'header' }),
     ],
     changes.map(([from, to]) => strips(from, to, { class: 'changed' })));
 }
 
+const fieldTable = ({ fields }) => h('table', {}, h('tbody', {},
+  fields.map(({ name, value }) => h('tr', {}, h('th', { scope: 'row' }, name), h('td', {}, String(value))))));
+
 function table(page, changes) {
+  if (page.metapage) return fieldTable(page.metapage);
   const touched = (i) => changes.some(([from, to]) => (from < i.lp_off + i.lp_len && to > i.lp_off) || (from < 24 + 4 * i.lp && to > 20 + 4 * i.lp));
   if (!page.items.length) return h('p', { class: 'quiet' }, 'The page has no line pointers.');
   return h('table', {}, h('thead', {}, h('tr', {}, ['Pointer', 'State', 'Offset', 'Length', 'Inserted by', 'Updated or deleted by', 'Next version', 'Locked by'].map((t) => h('th', { scope: 'col' }, t)))),

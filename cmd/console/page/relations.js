@@ -20,7 +20,7 @@ export default function relations(root, { onNews, signal, report }) {
   const table = h('div', { class: 'scroll sizes' });
   root.append(
     h('section', {}, h('div', { class: 'title' }, h('h1', {}, 'WAL by relation'), h('span', {}, h('label', { for: 'since' }, 'In ', since), ' ',
-      h('button', { type: 'button', onclick: () => update() }, 'Refresh'))),
+      h('button', { type: 'button', onclick: () => { update(); now = undefined; compare(); } }, 'Refresh'))),
       h('p', { class: 'choices' }, h('label', {}, images, ' Full-page images only'), h('label', {}, catalogs, ' List system catalogs separately')), map),
     h('section', {}, h('div', { class: 'title' }, h('h2', {}, 'Relation and history sizes'), search), note, table),
   );
@@ -46,7 +46,7 @@ export default function relations(root, { onNews, signal, report }) {
   update();
   onNews(update);
 
-  // Sizes now and then. A relation is the same one by its name: its file changes when it is rewritten.
+  // Sizes now and then.
   let all = [];
   let order = 'history';
   let shown = rows;
@@ -89,7 +89,7 @@ export default function relations(root, { onNews, signal, report }) {
         h('table', {}, h('thead', {}, h('tr', {}, head('title', 'Relation'), head('size', 'Size'), head('grown', 'Growth'), head('width', 'Bytes per row'), head('history', 'History'))),
           h('tbody', {}, match.slice(0, shown).map((r) => h('tr', {},
             h('th', { scope: 'row' }, r.size ? h('a', { href: `#pages?rel=${encodeURIComponent(r.relation)}` }, breakable(r.title)) : breakable(r.title), r.bloat && h('span', { class: 'tag warn' }, 'bloat')),
-            h('td', {}, size(r.size)), h('td', {}, change(r.grown)), h('td', {}, r.width ? Math.round(r.width).toLocaleString('en') : '', r.bloat && h('span', { class: 'quiet' }, ` was ${Math.round(r.before).toLocaleString('en')}`)), h('td', {}, size(r.history)))))),
+            h('td', {}, r.unlogged ? 'unlogged, so not known' : size(r.size)), h('td', {}, !r.unlogged && change(r.grown)), h('td', {}, r.width ? Math.round(r.width).toLocaleString('en') : '', r.bloat && h('span', { class: 'quiet' }, ` was ${Math.round(r.before).toLocaleString('en')}`)), h('td', {}, size(r.history)))))),
         match.length > shown && h('p', {}, h('button', { type: 'button', onclick: () => { shown += 4 * rows; list(); } }, `Show more of ${match.length.toLocaleString('en')}`)),
       ];
     });
@@ -113,6 +113,7 @@ function gather(list) {
   for (const r of list) {
     const name = r.relation || r.name.replace(/_(fsm|vm|init)$/, '');
     const have = out.get(name) ?? { relation: name, title: name, file: r.name.replace(/_(fsm|vm|init)$/, ''), kind: r.kind, size: 0, width: 0 };
+    have.unlogged ||= r.name.endsWith('_init');
     have.size += r.blocks * pageSize;
     if (r.rows >= 100 && !/_(fsm|vm|init)$/.test(r.name)) have.width = (r.blocks * pageSize) / r.rows;
     out.set(name, have);
@@ -151,8 +152,9 @@ async function formerNames(files, current, past, main, signal) {
 function join(current, past, usage, former) {
   const old = gather(past);
   const history = new Map(usage.relations.map((u) => [u.name, u.history_bytes]));
+  const byFile = new Map([...old.values()].map((r) => [r.file, r]));
   const out = [...gather(current).values()].map((r) => {
-    const was = old.get(r.relation);
+    const was = byFile.get(r.file) ?? old.get(r.relation); // a renamed relation keeps its file, and a rewritten one its name
     const grown = r.size - (was?.size ?? 0);
     return { ...r, grown, before: was?.width, history: history.get(r.file) ?? 0, bloat: Boolean(was?.width && r.width > 1.2 * was.width && grown > 1 << 20) };
   });

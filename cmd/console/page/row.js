@@ -2,7 +2,7 @@
 import { act, command, count, h, moment, problem, quote, sentence, table, working } from './dom.js';
 import { fullName, identifier, nameOf, notes, searched, transactionLink } from './changes.js';
 import { cell, differs } from './rows.js';
-import { field, lineageOf, searchForm, spanFields, spanHelp } from './search.js';
+import { field, lineageOf, searchForm, spanFields, spanHelp, withinHistory } from './search.js';
 
 const versionsShown = 200;
 
@@ -20,7 +20,7 @@ export default async function row(root, { signal, report, fields }) {
   const conditions = key.map(joinCondition);
   const asked = { table: fields.get('table'), key: conditions, from: fields.get('from'), to: fields.get('to') };
   try {
-    const found = await act('row', { ...asked, limit: versionsShown + 1 }, stop); // one more, to compare the oldest with
+    const found = await withinHistory({ ...asked, limit: versionsShown + 1 }, (all) => act('row', all, stop), stop); // one more, to compare the oldest with
     const branch = await lineageOf(found, stop);
     result.replaceChildren(h('div', {}, describe(found, conditions, branch)));
   } catch (e) {

@@ -28,3 +28,16 @@ export async function lineageOf(found, signal) {
   const { branches } = await ask('info', {}, { signal });
   return branches.some((b) => b.alias === 'main' && b.number === found.branch) ? '' : String(found.branch);
 }
+
+// withinHistory runs a search with the fields of a span. If that begins before the history, it searches from the history's
+// start, and its result has a note about that.
+export async function withinHistory(span, search, signal) {
+  try {
+    return await search(span);
+  } catch (e) {
+    if (!e.outOfWindow || !span.from) throw e;
+    const main = (await ask('info', {}, { signal })).branches.find((b) => b.alias === 'main');
+    const found = await search({ ...span, from: main.oldest_lsn });
+    return { ...found, notes: [`the history does not reach back to “${span.from}”, so it was searched from its start`, ...found.notes] };
+  }
+}

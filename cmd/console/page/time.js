@@ -20,6 +20,7 @@ export default function time(root, { every, onNews, report, signal, fields }) {
   const middle = h('span');
   const marks = h('div', { class: 'marks' });
   const kinds = h('div', {}, h('p', { class: 'quiet' }, 'Loading…'));
+  const cloneList = h('section', { class: 'clone-list', hidden: true });
   const standing = notable({ signal, report });
   line.append(standing.marks, h('div', { class: 'track' }, branches, slider), axis, marks);
   root.append(
@@ -30,6 +31,7 @@ export default function time(root, { every, onNews, report, signal, fields }) {
       h('datalist', { id: 'usual' }, usual.map((value) => h('option', { value }))),
       h('p', { class: 'quiet' }, 'A time (“yesterday 14:00”, or as in the server log), an LSN, “before transaction 4711”, “after transaction 4711”, or the name of a restore point. A time without a zone is read in the zone of the console’s machine.')),
     answer,
+    cloneList,
     h('section', {}, h('h2', {}, 'WAL by record type'), kinds),
   );
 
@@ -68,6 +70,8 @@ export default function time(root, { every, onNews, report, signal, fields }) {
   };
   const look = async () => {
     clones = (await ask('clones')).filter((c) => c.lsn && !c.shared && !c.once && (!source || (c.source || 'default') === source));
+    cloneList.hidden = clones.length === 0;
+    put(cloneList, clones.map((c) => [c.name, c.state, c.uri]), () => [h('h2', {}, 'Clones on the console’s machine'), clones.map(cloneRow)]);
     if (known.length) draw();
   };
   every(30000, look);
@@ -100,7 +104,7 @@ export default function time(root, { every, onNews, report, signal, fields }) {
       return h('div', { class: 'branch' }, h('p', {}, h('strong', {}, b.alias === 'main' ? `Lineage ${b.number}, main` : `Lineage ${b.number}`), h('span', { class: 'quiet' }, ` ${notes.filter(Boolean).join(', ')}`)), bar);
     }));
     const main = known.find((b) => b.alias === 'main');
-    const points = known.flatMap((b) => b.restore_points.map((p) => ({ ...p, branch: b.alias === 'main' ? '' : b.number })));
+    const points = restorePoints(known);
     const copies = clones.filter((c) => !c.time.startsWith('0001')).map((c) => ({ ...c, at: Date.parse(c.time) / 1000 }));
     const stored = main?.backup?.newest_lsn === '0/0' ? undefined : main?.backup;
     const safe = stored && begins.time && [Math.max(from, seconds(begins.time)), Math.max(from, seconds(main.newest_time) - main.backup.archive_lag_seconds)];
@@ -151,6 +155,17 @@ export default function time(root, { every, onNews, report, signal, fields }) {
     }
   };
 }
+
+// restorePoints lists each point once, although every later lineage inherits it. That of main is preferred.
+function restorePoints(lineages) {
+  const mainLast = lineages.toSorted((a, b) => (a.alias === 'main') - (b.alias === 'main'));
+  const all = mainLast.flatMap((b) => b.restore_points.map((p) => ({ ...p, branch: b.alias === 'main' ? '' : b.number })));
+  const distinct = new Map(all.map((p) => [`${p.lsn} ${p.time}`, p]));
+  return [...distinct.values()].sort((a, b) => seconds(a.time) - seconds(b.time));
+}
+
+const cloneRow = (c) => h('div', {}, h('p', {}, h('strong', {}, c.name), h('span', { class: 'quiet' }, ` ${c.state}, at ${c.lsn}`)),
+  c.uri && command(`psql ${quote(c.uri)}`));
 
 const number = (text) => text.split('/').reduce((sum, part) => sum * 2 ** 32 + parseInt(part, 16), 0);
 const lower = (a, b) => number(a) <= number(b);

@@ -15,8 +15,8 @@ const captionHeight = 22;
 const middle = (leastHeight + captionHeight) / 2 - 2; // of the nodes
 const leastRow = 35;
 const roomyRow = 60; // from which a node's card has a third line
-const primaryHeight = 108;
-const serverHeight = 58;
+const primaryHeight = 114;
+const serverHeight = 56;
 const storeHeight = 88;
 
 const serversShown = 2; // below the primary
@@ -61,23 +61,29 @@ function serversOf(status) {
     if (m.problem || m.mismatch) return 'bad';
     return m.role === 'standby' ? 'good' : 'wait';
   };
-  const mounted = others.map((m) => ({ state: state(m), title: title(m), tag: localText(m), lines: [ending(m.holder)], share: m.local_share, mounted: true }));
+  const mounted = others.map((m) => ({ state: state(m), title: title(m), lines: [ending(m.holder)], share: m.local_share, mounted: true }));
   return {
     primary: primaryCard(status, followed, !follow.standby && primaries.length === 0),
-    others: [...spareCards(status.managed_primary?.spares ?? []), ...mounted],
+    others: [...spareCards(status.managed_primary), ...mounted],
     copies: mounts.length - others.length - (followed ? 1 : 0),
   };
 }
 
-// spareCards returns one card for all spares, if there are any.
-function spareCards(spares) {
-  if (spares.length === 0) return [];
+// An agent's name is MACHINE:DIRECTORY.
+const machineOf = (agent) => agent.name.split(':')[0];
+const directoryOf = (agent) => agent.name.slice(machineOf(agent).length + 1);
+
+// spareCards returns one card for all spares, if "everpage primary" is in use.
+function spareCards(managed) {
+  if (!managed) return [];
+  const { spares } = managed;
+  if (spares.length === 0) return [{ state: 'none', title: 'No spare', lines: ['A failure stops the database'] }];
   const ready = spares.filter((c) => !c.problem);
   return [{
     state: ready.length === spares.length ? 'good' : 'bad',
     title: spares.length === 1 ? 'Spare' : `${spares.length} spares`,
     tag: ready.length === spares.length ? 'ready' : `${ready.length} ready`,
-    lines: [ending(spares.map((c) => c.name).join(', '))],
+    lines: [spares.map(machineOf).join(', '), spares.length === 1 && ending(directoryOf(spares[0]))],
   }];
 }
 
@@ -93,26 +99,27 @@ function age(seconds) {
   return seconds < 7200 ? `${Math.round(seconds / 60)} min` : `${Math.round(seconds / 3600)} h`;
 }
 
-const localText = (mount) => mount.local_share !== undefined && `${Math.floor(100 * mount.local_share)} % local`;
-
 // primaryCard describes the followed server. isWhole says that it is known to be on a plain directory.
 function primaryCard(status, mount, isWhole) {
   const { follow } = status;
   const streams = isFollowed(status);
-  const trouble = (isPaused(status) && 'paused') || (!streams && 'not streaming') || (commitsWait(status) && 'commits wait') || ((mount?.problem || mount?.mismatch) && 'failing');
+  const { holder, silent_part: silent, runs_database: isManaged } = status.managed_primary ?? {};
+  if (isManaged && !holder) return { state: 'bad', title: 'No primary', lines: ['No agent has the primary lock'] };
+  const trouble = (isPaused(status) && 'paused') || (silent && 'not responding') || (!streams && 'not streaming') || (commitsWait(status) && 'commits wait') || ((mount?.problem || mount?.mismatch) && 'failing');
   if (follow.state === 'detached' && !streams) return { state: 'none', title: 'No primary', lines: ['None is attached'] };
+  const release = follow.major && `PostgreSQL ${follow.major}${follow.timeline ? `, timeline ${follow.timeline}` : ''}`;
   const card = {
     state: trouble ? 'bad' : 'good',
     title: follow.standby ? 'Standby' : 'Primary',
     tag: trouble,
-    lines: [follow.primary, follow.major && `PostgreSQL ${follow.major}${follow.timeline ? `, timeline ${follow.timeline}` : ''}`, mount && ending(status.managed_primary?.holder?.name ?? mount.holder)],
+    lines: isManaged ? [`${machineOf(holder)} · ${holder.address}`, ending(directoryOf(holder)), release] : [follow.primary, release, mount && ending(mount.holder)],
   };
   if (mount?.limit_bytes && mount.usage) {
-    const database = size(mount.usage.page_bytes + mount.remote_bytes);
+    const database = size(mount.usage.page_bytes + mount.usage.unlogged_bytes + mount.remote_bytes);
     return { ...card, mounted: true, share: mount.local_share, footer: `${database} on a disk of ${size(mount.limit_bytes)}` };
   }
-  if (mount) return { ...card, mounted: true, share: mount.local_share, footer: localText(mount) };
-  return isWhole ? { ...card, share: 1, footer: '100 % local' } : card;
+  if (mount) return { ...card, mounted: true, share: mount.local_share };
+  return isWhole ? { ...card, share: 1 } : card;
 }
 
 // treeOf places each node below its feeder. A node has the column of its depth, and spans the rows of the nodes that it
@@ -255,6 +262,7 @@ function card({ state, title, tag, lines, share, footer }, box, kind) {
   return h('div', { class: `card ${kind} ${state}`, role: 'group', style: place },
     h('h3', { title }, state !== 'none' && sign(state), h('bdi', {}, title), tag && h('span', { class: 'tag' }, tag)),
     lines.filter(Boolean).map((line) => h('p', { class: 'quiet', title: line.full ?? line }, line.text ?? line)),
-    share !== undefined && h('div', { class: 'share' }, h('i', { style: { width: `${100 * share}%` } })),
+    share !== undefined && h('div', { class: 'share' },
+      h('meter', { value: share, 'aria-label': 'Pages on the local disk' }), h('span', { class: 'quiet' }, `${Math.floor(100 * share)} % local`)),
     footer && h('p', {}, footer));
 }

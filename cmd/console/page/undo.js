@@ -1,5 +1,5 @@
 // The undo script of some transactions. The console only downloads it; running it is up to the user.
-import { acting, call, command, count, flagWords, h, problem, put, quote, sentence, table, working } from './dom.js';
+import { acting, ask, call, command, count, flagWords, h, problem, put, quote, sentence, table, working } from './dom.js';
 import { fullName, lines, nameOf, notes, totalOf, transactionLink } from './changes.js';
 import { netEffect, warnings } from './effect.js';
 import { value } from './rows.js';
@@ -88,28 +88,31 @@ export function undo(selected, branch, signal) {
     try {
       const fields = { merge: false, 'skip-conflicts': false, 'empty-new-tables': false, ...flagsOf(way), branch: branch || 'main' }; // whatever the environment says
       const parts = await (await call('script', fields, acting(stop))).formData(); // fails unless all of it arrives
+      const { status } = await ask('live', { after: Number.MAX_SAFE_INTEGER }, { signal: stop });
       if (stop.aborted) return;
       const report = JSON.parse(parts.get('report'));
       if (report.conflict_count > report.skipped) show(blocked(report, way));
       else if (!parts.has('script')) show(h('h2', {}, 'No script was written'), omissions(report), notes(report), h('p', {}, 'The command failed after the rehearsal. For the reason, run:'), lineOf(way));
       else if (written(report) + report.restored.length === 0) show(h('h2', {}, 'The undo would write no rows'), warnings(report), omissions(report), unknown(report), affected(report), notes(report), wider(report, way));
-      else download(report, way, parts.get('script'));
+      else download(report, way, parts.get('script'), status);
     } catch (e) {
       if (stop.aborted) return;
       show(h('h2', {}, 'No script was written'), refusal(e.message), h('p', {}, 'To try the undo from a terminal:'), lineOf(way));
     }
   };
 
-  const download = (report, way, script) => {
+  const download = (report, way, script, status) => {
     address = URL.createObjectURL(script);
     const link = h('a', { href: address, download: fileOf(way) }, fileOf(way));
     show(h('h2', {}, 'The undo script is ready'),
       h('p', {}, 'Downloaded ', link, `. In a rehearsal on a clone it wrote ${count(written(report), 'row')}. The primary has not been changed.`),
-      warnings(report), mergeRisks(report), omissions(report), h('ul', {}, report.tables.map((t) => h('li', {}, totalOf(t)))), unknown(report),
-      netEffect(report, h('h3', {}, 'Net effect of the undo')),
+      warnings(report), mergeRisks(report), omissions(report), unknown(report),
       h('p', {}, 'The script is one transaction, and checks for conflicts again. Review it, then run it on the primary:'),
-      command(`psql -h HOST -U postgres -X -f ${fileOf(way)} ${quote(connection(report.database))}`),
+      command(psqlLine(status, report.database, fileOf(way))),
+      h('ul', {}, report.tables.map((t) => h('li', {}, totalOf(t)))),
+      netEffect(report, h('h3', {}, 'Net effect of the undo')),
       objects('Restored', report.restored), objects('Kept', report.kept), affected(report), notes(report), wider(report, way));
+    outcome.scrollIntoView();
     link.click();
   };
 
@@ -198,3 +201,12 @@ const written = (report) => report.tables.reduce((n, t) => n + t.inserted + t.up
 
 // connection keeps psql from reading a database's name as an option or a connection string.
 const connection = (database) => (/^\w+$/.test(database) ? database : `dbname='${database.replace(/['\\]/g, '\\$&')}'`);
+
+// psqlLine runs a file on the primary. It has placeholders if the nodes follow a standby, or one of several hosts.
+function psqlLine({ managed_primary: managed, follow }, database, file) {
+  if (managed?.runs_database && managed.url) {
+    return `psql -X -f ${file} ${quote(managed.url.replace('/postgres?', () => `/${encodeURIComponent(database)}?`))}`;
+  }
+  const [, host = 'HOST', port = 'PORT'] = (!follow.standby && follow.primary?.match(/^([^,]+) port (\d+) as /)) || [];
+  return `psql -h ${quote(host)} -p ${port} -U postgres -X -f ${file} ${quote(connection(database))}`;
+}

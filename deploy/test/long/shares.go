@@ -393,6 +393,8 @@ var shares = []share{
 		tests: []string{
 			"TestConsole",
 			"TestConsoleOfLocalCluster",
+			"TestConsoleOfAnAilingPrimary",
+			"TestConsoleFollowsItsUser",
 			"TestConsoleAfterFailover",
 			"TestConsoleBeforeAnAccident",
 			"TestConsoleWithOtherRoles",

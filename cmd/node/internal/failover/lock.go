@@ -76,6 +76,25 @@ func (w *lockWatch) expired(s *cluster.State) uint64 {
 	return lock.Renewed
 }
 
+// isLate reports whether the holder has missed two renewals.
+func (w *lockWatch) isLate(lock command.Lock) bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.seen.renewed == lock.Renewed && w.silence >= lock.Period/2
+}
+
+// SilentPart names what of the holder has stopped responding, some time before that leads to a failover. It is empty if all
+// responds, or if there is no holder.
+func (c *Coordinator) SilentPart(s *cluster.State) string {
+	switch {
+	case !c.hasHolder(s):
+		return ""
+	case c.lock.isLate(s.Primary.Lock):
+		return "agent"
+	}
+	return s.Primary.Lock.SilentPart
+}
+
 // Claim is a command.Claim as an agent makes it.
 type Claim struct {
 	command.PrimaryAgent
@@ -114,7 +133,10 @@ func (c *Coordinator) HoldLock(ctx context.Context, claim Claim, d Directory, se
 		return command.LockWithheld, false, nil
 	}
 	hold := &command.HoldLock{Claim: c.withExpiry(s, claim), Directory: d.ID, Shutdown: d.Shutdown, Seed: seed}
-	hold.Starting = d.Starting && s.Format >= fsm.SenderFormat
+	if s.Format >= fsm.SenderFormat {
+		hold.Starting = d.Starting
+		hold.SilentPart = d.SilentPart
+	}
 	standing, err := cluster.ProposeFor[command.LockStanding](ctx, c.cluster, hold)
 	if err != nil {
 		return "", false, err

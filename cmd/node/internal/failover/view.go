@@ -74,9 +74,10 @@ type Agent struct {
 
 // Directory is a data directory of an agent.
 type Directory struct {
-	ID       string
-	Shutdown pg.LSN // its last checkpoint, if its server was shut down cleanly
-	Starting bool   // its server accepts no connections yet; only HoldLock is told
+	ID         string
+	Shutdown   pg.LSN // its last checkpoint, if its server was shut down cleanly
+	Starting   bool   // its server accepts no connections yet; only HoldLock is told
+	SilentPart string // as in command.HoldLock; only HoldLock is told
 
 	// These are set once a cluster has followed it.
 	Cluster  string // ID of the last one

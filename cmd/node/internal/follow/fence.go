@@ -38,7 +38,7 @@ func PendingRemedy(s *cluster.State) string {
 	condition := "if it has a new address"
 	switch {
 	case pending.SendsWAL:
-		return "see the log of " + pending.Holder + "; another copy takes over if its lock expires"
+		return "see the log of " + pending.Holder + "; another agent takes over if its lock expires"
 	case s.Follow.Sender != "":
 		condition = "once it has a role for the nodes"
 	case s.Follow.Successor != "":

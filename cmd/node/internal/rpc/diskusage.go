@@ -20,11 +20,27 @@ func relationName(rel pg.RelFileLocator) string {
 	return rel.String()
 }
 
+// historyOf returns the lineages whose versions count as the history of one. That includes what it has inherited from before
+// failovers and restores. A named branch counts only what it has written itself.
+func (n *Services) historyOf(branch uint32) []uint32 {
+	s := n.cluster.State()
+	lineages := []uint32{branch}
+	if s.Named.Number(branch) != nil {
+		return lineages
+	}
+	for _, ancestor := range s.Line(branch) {
+		if ancestor.Number != branch {
+			lineages = append(lineages, ancestor.Number)
+		}
+	}
+	return lineages
+}
+
 // diskUsage adds up the chunks that this node answers for first.
 func (n *Services) diskUsage(ctx context.Context, branch uint32) (*pb.DiskUsageResponse, error) {
 	m := n.pages.Map()
 	sums := map[string]uint64{}
-	err := n.store.Usage(ctx, branch, func(u chunk.ChunkUsage) error {
+	add := func(u chunk.ChunkUsage) error {
 		blocks := n.store.SegmentBlocks()
 		if u.Chunk.Spc == 0 {
 			blocks = pg.SLRUPagesPerSegment
@@ -37,9 +53,11 @@ func (n *Services) diskUsage(ctx context.Context, branch uint32) (*pb.DiskUsageR
 		}
 		sums[relationName(u.Chunk.RelFileLocator)] += u.Bytes
 		return nil
-	})
-	if err != nil {
-		return nil, err
+	}
+	for _, lineage := range n.historyOf(branch) {
+		if err := n.store.Usage(ctx, lineage, add); err != nil {
+			return nil, err
+		}
 	}
 	resp := &pb.DiskUsageResponse{Branch: branch, LocalBytes: n.store.Stats().DiskBytes, SpoolBytes: uint64(disk.Length(n.opt.Spool))}
 	if n.cluster.State().Named.Number(branch) != nil {

@@ -242,7 +242,9 @@ func (s *backupService) DiskUsage(ctx context.Context, r *pb.DiskUsageRequest) (
 		return strings.Compare(a.Relation, b.Relation)
 	})
 	if n.objects != nil {
-		resp.StoreBytes = n.inStore(ctx, branch).layers
+		for _, lineage := range n.historyOf(branch) {
+			resp.StoreBytes += n.inStore(ctx, lineage).layers
+		}
 	}
 	if n.objects != nil && !n.isBranch {
 		for _, w := range n.objects.WAL() {

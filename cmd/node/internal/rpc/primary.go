@@ -190,6 +190,7 @@ func (a *admin) HoldLock(ctx context.Context, req *pb.HoldLockRequest) (*pb.Hold
 		return nil, status.Error(codes.InvalidArgument, "the primary lock requires either a directory or a seed")
 	}
 	directory.Starting = req.Starting
+	directory.SilentPart = pg.Text(req.SilentPart[:min(len(req.SilentPart), maxProblem)])
 	standing, ordered, err := a.n.failover.HoldLock(ctx, claim, directory, req.Seed)
 	return &pb.HoldLockResponse{Standing: standings[standing], Ordered: ordered, Succession: successions[a.n.failover.Succession()]}, adminError(err)
 }
@@ -293,7 +294,7 @@ func (n *Services) PrimaryStatus(s *cluster.State) *pb.PrimaryStatus {
 	}
 	st := &pb.PrimaryStatus{
 		View: viewToWire(n.failover.View(s, failover.Agent{SendsWAL: true})), Setting: p.Quorum.String(), QuorumChanges: len(p.Former) > 0,
-		SendsWal: s.Follow.Sender != "", Suspended: p.Suspended,
+		SendsWal: s.Follow.Sender != "", Suspended: p.Suspended, SilentPart: n.failover.SilentPart(s),
 	}
 	if _, progress := n.follow.SenderProgress(); progress != nil {
 		st.OverriddenWalLevel = progress.OverriddenWALLevel

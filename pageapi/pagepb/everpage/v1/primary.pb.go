@@ -747,9 +747,10 @@ func (x *FailoverOrder) GetTo() string {
 type HoldLockRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Claim         *LockClaim             `protobuf:"bytes,1,opt,name=claim,proto3" json:"claim,omitempty"`
-	Directory     *PrimaryDirectory      `protobuf:"bytes,2,opt,name=directory,proto3" json:"directory,omitempty"` // has shutdown_lsn only until its server is started again
-	Seed          uint64                 `protobuf:"varint,3,opt,name=seed,proto3" json:"seed,omitempty"`          // in place of that: the system identifier of a database that is being created
-	Starting      bool                   `protobuf:"varint,4,opt,name=starting,proto3" json:"starting,omitempty"`  // the directory's server accepts no connections yet
+	Directory     *PrimaryDirectory      `protobuf:"bytes,2,opt,name=directory,proto3" json:"directory,omitempty"`                     // has shutdown_lsn only until its server is started again
+	Seed          uint64                 `protobuf:"varint,3,opt,name=seed,proto3" json:"seed,omitempty"`                              // in place of that: the system identifier of a database that is being created
+	Starting      bool                   `protobuf:"varint,4,opt,name=starting,proto3" json:"starting,omitempty"`                      // the directory's server accepts no connections yet
+	SilentPart    string                 `protobuf:"bytes,5,opt,name=silent_part,json=silentPart,proto3" json:"silent_part,omitempty"` // disk, mount or server, if that has not answered the latest probes
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -810,6 +811,13 @@ func (x *HoldLockRequest) GetStarting() bool {
 		return x.Starting
 	}
 	return false
+}
+
+func (x *HoldLockRequest) GetSilentPart() string {
+	if x != nil {
+		return x.SilentPart
+	}
+	return ""
 }
 
 type HoldLockResponse struct {
@@ -1660,6 +1668,7 @@ type PrimaryStatus struct {
 	Notices            []*Notice              `protobuf:"bytes,7,rep,name=notices,proto3" json:"notices,omitempty"`
 	Holds              []*WalHold             `protobuf:"bytes,8,rep,name=holds,proto3" json:"holds,omitempty"`
 	Suspended          bool                   `protobuf:"varint,9,opt,name=suspended,proto3" json:"suspended,omitempty"`
+	SilentPart         string                 `protobuf:"bytes,10,opt,name=silent_part,json=silentPart,proto3" json:"silent_part,omitempty"` // of the holder: agent, or as in HoldLockRequest
 	unknownFields      protoimpl.UnknownFields
 	sizeCache          protoimpl.SizeCache
 }
@@ -1755,6 +1764,13 @@ func (x *PrimaryStatus) GetSuspended() bool {
 		return x.Suspended
 	}
 	return false
+}
+
+func (x *PrimaryStatus) GetSilentPart() string {
+	if x != nil {
+		return x.SilentPart
+	}
+	return ""
 }
 
 // Notice is a fault of the primary's files.
@@ -2097,12 +2113,14 @@ const file_everpage_v1_primary_proto_rawDesc = "" +
 	"\x06branch\x18\x03 \x01(\rR\x06branch\x12\x10\n" +
 	"\x03lsn\x18\x04 \x01(\x04R\x03lsn\x12)\n" +
 	"\x10discard_unlogged\x18\x05 \x01(\bR\x0fdiscardUnlogged\x12\x0e\n" +
-	"\x02to\x18\x06 \x01(\tR\x02to\"\xac\x01\n" +
+	"\x02to\x18\x06 \x01(\tR\x02to\"\xcd\x01\n" +
 	"\x0fHoldLockRequest\x12,\n" +
 	"\x05claim\x18\x01 \x01(\v2\x16.everpage.v1.LockClaimR\x05claim\x12;\n" +
 	"\tdirectory\x18\x02 \x01(\v2\x1d.everpage.v1.PrimaryDirectoryR\tdirectory\x12\x12\n" +
 	"\x04seed\x18\x03 \x01(\x04R\x04seed\x12\x1a\n" +
-	"\bstarting\x18\x04 \x01(\bR\bstarting\"\xe4\x02\n" +
+	"\bstarting\x18\x04 \x01(\bR\bstarting\x12\x1f\n" +
+	"\vsilent_part\x18\x05 \x01(\tR\n" +
+	"silentPart\"\xe4\x02\n" +
 	"\x10HoldLockResponse\x12B\n" +
 	"\bstanding\x18\x01 \x01(\x0e2&.everpage.v1.HoldLockResponse.StandingR\bstanding\x12\x18\n" +
 	"\aordered\x18\x03 \x01(\bR\aordered\x12H\n" +
@@ -2151,7 +2169,7 @@ const file_everpage_v1_primary_proto_rawDesc = "" +
 	"\x14OrderFailoverRequest\x120\n" +
 	"\x05order\x18\x01 \x01(\v2\x1a.everpage.v1.FailoverOrderR\x05order\x12\x18\n" +
 	"\asuspend\x18\x02 \x01(\bR\asuspend\"\x17\n" +
-	"\x15OrderFailoverResponse\"\xf1\x02\n" +
+	"\x15OrderFailoverResponse\"\x92\x03\n" +
 	"\rPrimaryStatus\x12,\n" +
 	"\x04view\x18\x01 \x01(\v2\x18.everpage.v1.PrimaryViewR\x04view\x12\x18\n" +
 	"\asetting\x18\x02 \x01(\tR\asetting\x12%\n" +
@@ -2161,7 +2179,10 @@ const file_everpage_v1_primary_proto_rawDesc = "" +
 	"\x14overridden_wal_level\x18\x06 \x01(\tR\x12overriddenWalLevel\x12-\n" +
 	"\anotices\x18\a \x03(\v2\x13.everpage.v1.NoticeR\anotices\x12*\n" +
 	"\x05holds\x18\b \x03(\v2\x14.everpage.v1.WalHoldR\x05holds\x12\x1c\n" +
-	"\tsuspended\x18\t \x01(\bR\tsuspended\"0\n" +
+	"\tsuspended\x18\t \x01(\bR\tsuspended\x12\x1f\n" +
+	"\vsilent_part\x18\n" +
+	" \x01(\tR\n" +
+	"silentPart\"0\n" +
 	"\x06Notice\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12\x12\n" +
 	"\x04text\x18\x02 \x01(\tR\x04text\"/\n" +
