@@ -116,3 +116,14 @@ func tearFile(t *testing.T, path string) {
 	}
 	noError(t, os.WriteFile(path, content, 0o600))
 }
+
+func TestCreationIsNoAccident_Slow(t *testing.T) {
+	t.Parallel()
+	m := newManaged(t, 1)
+	m.create()
+	var found struct{ Incidents []struct{ Summary string } }
+	noError(t, m.nodes[0].JSON(t.Context(), &found, "changes"))
+	if len(found.Incidents) > 0 {
+		t.Errorf("a new database has the candidates %+v", found.Incidents)
+	}
+}

@@ -20,7 +20,7 @@ var overloadFor = flag.Duration("overload-for", 10*time.Minute, "duration of Tes
 // Many more clients than cores connect, write, sort and checkpoint, on a database that is larger than its disk.
 func TestOverloadIsNoSickness(t *testing.T) {
 	m := newManaged(t, 3)
-	holder, spare := m.newAgent(), m.newCopy()
+	holder, spare := m.newAgent(), m.newAgent()
 	for _, c := range m.agents {
 		i := slices.Index(c.Args, "--failover-after")
 		c.Args = slices.Delete(c.Args, i, i+2)

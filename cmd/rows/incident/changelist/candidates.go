@@ -1,5 +1,9 @@
 package changelist
 
+import "everpage/cmd/rows/schema/objects"
+
+import "everpage/pageapi"
+
 import (
 	"cmp"
 	"context"
@@ -104,7 +108,7 @@ func (f *findings) candidates(ctx context.Context) ([]*Incident, error) {
 		if err := f.addCommands(ctx, i, true); err != nil {
 			return nil, err
 		}
-		excluded[i] = i.keptAllDefinitions()
+		excluded[i] = i.keptAllDefinitions() || i.completesCreation()
 	}
 	return slices.DeleteFunc(all, func(i *Incident) bool { return excluded[i] }), nil
 }
@@ -112,6 +116,11 @@ func (f *findings) candidates(ctx context.Context) ([]*Incident, error) {
 // keptAllDefinitions reports whether an outline has shown that no object, privilege or definition was lost.
 func (i *Incident) keptAllDefinitions() bool {
 	return i.objects != nil && !i.objects.Restores() && len(i.objects.Redefined) == 0
+}
+
+// completesCreation recognizes the transaction by which "everpage primary --create" drops its own temporary role.
+func (i *Incident) completesCreation() bool {
+	return i.objects != nil && i.Count == 1 && slices.Equal(objects.Labels(i.objects.Destroyed), []string{"role " + pageapi.SeedRole})
 }
 
 // byTime returns incidents in the order of their last commits.
