@@ -11,7 +11,8 @@ import (
 // neither Pebble nor Sentry.
 func TestClientDependencies(t *testing.T) {
 	allowed := []string{
-		"everpage", "github.com/cespare/xxhash/v2", "github.com/klauspost/compress", "github.com/pierrec/lz4/v4",
+		"everpage", "github.com/cespare/xxhash/v2", "github.com/google/renameio/v2",
+		"github.com/klauspost/compress", "github.com/pierrec/lz4/v4",
 		"golang.org/x/net", "golang.org/x/sync", "golang.org/x/sys", "golang.org/x/text", "golang.org/x/time",
 		"google.golang.org/genproto/googleapis/rpc", "google.golang.org/grpc", "google.golang.org/protobuf",
 	}
