@@ -21,7 +21,9 @@ import (
 // ServerOptions returns the options of a gRPC server whose clients door authenticates, and q limits. If pages is not nil,
 // it also serves frame protocol connections, and ctx must be done before the gRPC server can be stopped. audit is
 // called for each denied call, and for each mutating call whether or not it succeeds.
-func ServerOptions(ctx context.Context, pages *Server, q *quota.Quota, door Door, audit func(who pki.Identity, from net.Addr, method string, err error)) []grpc.ServerOption {
+func ServerOptions(
+	ctx context.Context, pages *Server, q *quota.Quota, door Door, audit func(who pki.Identity, from net.Addr, method string, err error),
+) []grpc.ServerOption {
 	l := &limiter{ctx: ctx, pages: pages, q: q, door: door, audit: audit}
 	return append(l.options(),
 		grpc.ForceServerCodecV2(meteredCodec{encoding.GetCodecV2(proto.Name), l}),

@@ -35,7 +35,8 @@ func TestBeforeKeepsTheLastByte(t *testing.T) {
 		for _, i := range list {
 			got = append(got, i.Name)
 		}
-		if slices.Sort(got); !slices.Equal(got, names[:want]) {
+		slices.Sort(got)
+		if !slices.Equal(got, names[:want]) {
 			t.Errorf("before %s: %v, want %v", at, got, names[:want])
 		}
 	}

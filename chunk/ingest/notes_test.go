@@ -13,6 +13,7 @@ import (
 	"everpage/chunk"
 	"everpage/chunk/ingest"
 	"everpage/chunk/internal/notable"
+	"everpage/chunk/offline"
 	"everpage/deploy/test/randtest"
 	"everpage/deploy/test/workload"
 	"everpage/redo"
@@ -71,11 +72,9 @@ func TestNotesDependOnlyOnTheWAL_Slow(t *testing.T) {
 	imported(t, src, whole)
 	temporary := map[pg.Oid]bool{}
 	progress, err := drain(t, src, whole, ingest.Options{Watch: func(rec *wal.Record, _ *redo.Changes) error {
-		const pgClass = 1259
-		if rec.Rmgr == wal.RmHeap && len(rec.Blocks) > 0 && rec.Blocks[0].Rel == pgClass {
+		if writesPgClass(rec) {
 			rel, persistence, _ := redo.InsertedClass(rec)
-			is := persistence == 't'
-			temporary[rel] = is
+			temporary[rel] = persistence == 't'
 		}
 		return nil
 	}})
@@ -110,19 +109,7 @@ func TestNotesDependOnlyOnTheWAL_Slow(t *testing.T) {
 	defer func() { store.Close() }()
 	imported(t, src, store)
 	for done := false; !done; {
-		left := 20_000 + r.IntN(100_000)
-		_, err := drain(t, src, store, ingest.Options{BatchBytes: 64 << 10, Watch: func(*wal.Record, *redo.Changes) error {
-			if left--; left == 0 {
-				return context.Canceled
-			}
-			return nil
-		}})
-		if done = err == nil; !done && left != 0 {
-			t.Fatal(err)
-		}
-		if err := store.Close(); err != nil {
-			t.Fatal(err)
-		}
+		done = drainPart(t, src, store, 20_000+r.IntN(100_000))
 		store = open(t, dir, src.Control.Major)
 	}
 	same("interrupted", store, branch, progress.Readable, want)
@@ -195,4 +182,27 @@ func TestNotesDependOnlyOnTheWAL_Slow(t *testing.T) {
 	if _, gaps := writes(t, whole, branch, hi, end+200); len(gaps) != 1 || gaps[0].After < want[0].End || gaps[0].After > end || gaps[0].At != end+200 {
 		t.Errorf("the gaps are %v, want one for the commits after %s", gaps, end)
 	}
+}
+
+// drainPart ingests up to a number of records, and closes the store. It reports whether the WAL has ended.
+func drainPart(t *testing.T, src *offline.Source, store *chunk.Store, records int) bool {
+	_, err := drain(t, src, store, ingest.Options{BatchBytes: 64 << 10, Watch: func(*wal.Record, *redo.Changes) error {
+		records--
+		if records == 0 {
+			return context.Canceled
+		}
+		return nil
+	}})
+	if err != nil && records != 0 {
+		t.Fatal(err)
+	}
+	if err := store.Close(); err != nil {
+		t.Fatal(err)
+	}
+	return err == nil
+}
+
+func writesPgClass(rec *wal.Record) bool {
+	const pgClass = 1259
+	return rec.Rmgr == wal.RmHeap && len(rec.Blocks) > 0 && rec.Blocks[0].Rel == pgClass
 }

@@ -78,7 +78,9 @@ includes an error.`,
 
 // eachBackup runs an operation on the selected source, or else on all. implied is its result for the source that other
 // commands would use, if there is one.
-func eachBackup[T any](ctx context.Context, g *globals, run func(*pageapi.Client, *pb.SourceStatus) (*T, error)) (implied *T, all backups.Outcomes[T], err error) {
+func eachBackup[T any](
+	ctx context.Context, g *globals, run func(*pageapi.Client, *pb.SourceStatus) (*T, error),
+) (implied *T, all backups.Outcomes[T], err error) {
 	c, err := g.clientFor(pageapi.DefaultSource)
 	if err != nil {
 		return nil, nil, err

@@ -88,7 +88,8 @@ func (f *branchFlags) point(ctx context.Context, parent *pageapi.Client) (*pb.Br
 	resolver := f.targets(parent, "branch")
 	resolver.RefuseLag = true
 	at, err := resolver.Position(ctx, f.at.Spec)
-	return &pb.BranchPoint{Branch: at.Branch, Lsn: uint64(at.LSN), Latest: !f.at.hasTarget() || f.at.Text != nil && strings.EqualFold(*f.at.Text, "latest")}, err
+	isLatest := !f.at.hasTarget() || (f.at.Text != nil && strings.EqualFold(*f.at.Text, "latest"))
+	return &pb.BranchPoint{Branch: at.Branch, Lsn: uint64(at.LSN), Latest: isLatest}, err
 }
 
 // callBranch makes a call about a source or a branch.

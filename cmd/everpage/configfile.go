@@ -27,7 +27,7 @@ func readConfig(path string) (map[string]fileValue, error) {
 		return nil, fmt.Errorf("%s: %w", path, explainSyntax(disk.Text(b), err))
 	}
 	var more map[string]fileValue
-	if err := decoder.Decode(&more); len(more) > 0 || err != nil && !errors.Is(err, io.EOF) {
+	if err := decoder.Decode(&more); len(more) > 0 || (err != nil && !errors.Is(err, io.EOF)) {
 		return nil, fmt.Errorf("%s: the file has more than one YAML document: remove the line \"---\" between them", path)
 	}
 	return values, nil

@@ -97,7 +97,8 @@ func abortedAt(ctx context.Context, c *pageapi.Client, at pageapi.Position) func
 func pageJSON(s shownPage) pageView {
 	key, p := s.key(), s.page
 	v := pageView{
-		Page: key.String(), Relation: s.rel.Name, At: s.at, LSN: p.LSN(), Checksum: p.StoredChecksum(), Flags: p.Flags(), Lower: p.Lower(), Upper: p.Upper(), Special: p.Special(),
+		Page: key.String(), Relation: s.rel.Name, At: s.at, LSN: p.LSN(), Checksum: p.StoredChecksum(),
+		Flags: p.Flags(), Lower: p.Lower(), Upper: p.Upper(), Special: p.Special(),
 		PageSize: int(p.SizeVersion() &^ 0xFF), Version: int(p.SizeVersion() & 0xFF), PruneXID: p.PruneXID(), New: p.IsNew(), Items: []itemView{},
 	}
 	if v.New || !p.Valid() || key.Fork == pg.FSMFork || key.Fork == pg.VMFork {

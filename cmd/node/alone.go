@@ -23,7 +23,8 @@ func MakeAlone(cfg Config, sources []string) (lost []string, err error) {
 		return nil, err
 	}
 	defer func() { err = errors.Join(err, lock.Close()) }()
-	return cluster.MakeAlone(cluster.Config{Dir: filepath.Join(cfg.Data, clusterDir), Name: cfg.Node, Cluster: cfg.Cluster, Logger: cfg.Logger}, sources, func(name string) (string, error) {
+	own := cluster.Config{Dir: filepath.Join(cfg.Data, clusterDir), Name: cfg.Node, Cluster: cfg.Cluster, Logger: cfg.Logger}
+	return cluster.MakeAlone(own, sources, func(name string) (string, error) {
 		return stream.NodeSlot(cfg.Cluster, name)
 	})
 }

@@ -211,8 +211,8 @@ func (n *node) plainAt(address string) bool {
 	return false
 }
 
-// agreeKeys has a cluster of one node know its secrets: one that a release without certificates made, or whose secrets were lost. If there are several nodes, they get
-// them from each other.
+// agreeKeys has a cluster of one node know its secrets: one that a release without certificates made, or whose secrets
+// were lost. If there are several nodes, they get them from each other.
 func (n *node) agreeKeys(ctx context.Context) error {
 	s := n.cluster.State()
 	if n.keys.Version() == 0 || len(s.Nodes) != 1 || n.keys.Digest() == s.Security.Digest {

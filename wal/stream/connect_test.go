@@ -245,16 +245,7 @@ func TestPreflight(t *testing.T) {
 	if fix := n["synchronous_standby_names"].Fix; fix != nil {
 		t.Fatalf("commits would wait for a node that does not stream yet: %q", fix)
 	}
-	for _, n := range p.Needs {
-		for _, fix := range n.Fix {
-			if strings.HasPrefix(fix, "ALTER SYSTEM") {
-				s.MustSQL(t, "postgres", fix)
-			}
-		}
-	}
-	if err := s.Restart(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	alterSystem(t, s, p)
 	p, n = plan(s.ConnString("postgres"))
 	if !isReady(p) || p.DatabaseBytes < 20<<20 || p.Databases != 4 || p.Server.SystemID == 0 || n["role with REPLICATION and LOGIN"].State != stream.Met || n["max_slot_wal_keep_size"].State != stream.Met {
 		t.Fatalf("%+v", p)
@@ -291,4 +282,18 @@ func TestPreflightReportsAnErrorOnce(t *testing.T) {
 
 func isReady(p stream.Plan) bool {
 	return !slices.ContainsFunc(p.Needs, func(n stream.Need) bool { return n.State == stream.Missing })
+}
+
+// alterSystem applies the settings that a plan asks for, and restarts the server.
+func alterSystem(t *testing.T, s *pgtest.Server, p stream.Plan) {
+	for _, n := range p.Needs {
+		for _, fix := range n.Fix {
+			if strings.HasPrefix(fix, "ALTER SYSTEM") {
+				s.MustSQL(t, "postgres", fix)
+			}
+		}
+	}
+	if err := s.Restart(t.Context()); err != nil {
+		t.Fatal(err)
+	}
 }

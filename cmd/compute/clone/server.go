@@ -59,7 +59,8 @@ func (h Home) awaitServer(ctx context.Context, c *Clone, server *process.Process
 			return false
 		}
 		answer := probe()
-		if seen, probed = size, time.Now(); answer == notYet {
+		seen, probed = size, time.Now()
+		if answer == notYet {
 			seen += lineAt(log, size)
 		}
 		return answer == accepts

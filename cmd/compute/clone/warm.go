@@ -61,8 +61,9 @@ func (c *Clone) prefetch(ctx context.Context, src datadir.BlockReader) (wait fun
 	return reads.Wait
 }
 
-// warm fills the kernel's caches with what a new clone's server will read, while that sets up its shared memory. The server would ask for one thing after another, and
-// wait for each. warm waits for no page, so a node may call it. It ignores errors: whoever needs the file finds out.
+// warm fills the kernel's caches with what a new clone's server will read, while that sets up its shared memory. The
+// server would ask for one thing after another, and wait for each. warm waits for no page, so a node may call it. It
+// ignores errors: whoever needs the file finds out.
 func (c *Clone) warm(ctx context.Context, h Home) {
 	if h.pidFile(c.Name).AwaitAllocation(ctx) != nil {
 		return

@@ -23,7 +23,8 @@ func (s *server) corruptionProblem(m pageapi.Mount) string {
 	}
 	remedy := "create it again"
 	if m.Role == pageapi.MountPrimary {
-		remedy = advice.For(advice.Facts{OnlyNodes: true, OnlyServer: m.Mismatch != ""}, advice.Setup{Limit: m.LimitBytes, Managed: s.dir.Mode() == mountmode.Disposable})
+		setup := advice.Setup{Limit: m.LimitBytes, Managed: s.dir.Mode() == mountmode.Disposable}
+		remedy = advice.For(advice.Facts{OnlyNodes: true, OnlyServer: m.Mismatch != ""}, setup)
 	}
 	if source := s.Origin.Source; source != pageapi.DefaultSource {
 		remedy = hint.For(source, remedy)

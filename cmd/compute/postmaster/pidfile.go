@@ -61,7 +61,8 @@ func (p PIDFile) RemoveTorn() error {
 	return os.Remove(string(p))
 }
 
-// AwaitAllocation returns when a new server has begun to set up its shared memory. It then needs no file for a third of its start, so other work delays it least.
+// AwaitAllocation returns when a new server has begun to set up its shared memory. It then needs no file for a third of
+// its start, so other work delays it least.
 func (p PIDFile) AwaitAllocation(ctx context.Context) error {
 	for {
 		if lines, _ := p.lines(); len(lines) >= shmemLine {

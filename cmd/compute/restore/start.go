@@ -92,8 +92,8 @@ func unlistedPort(port int, sockets string) int {
 	const listening = 10 // TCP_LISTEN
 	taken := map[int]bool{}
 	if proc, err := procfs.NewDefaultFS(); err == nil { // without it, the sockets of servers still count
-		v4, _ := proc.NetTCP()
-		v6, _ := proc.NetTCP6()
+		v4, _ := proc.NetTCP()  //lint:ignore SA1019 one small listing does not justify netlink
+		v6, _ := proc.NetTCP6() //lint:ignore SA1019 likewise
 		for _, socket := range append(v4, v6...) {
 			if socket.St == listening {
 				taken[int(socket.LocalPort)] = true

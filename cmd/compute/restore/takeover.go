@@ -5,9 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"os/signal"
 	"strings"
-	"syscall"
 
 	"everpage/cmd/compute/clone"
 	"everpage/cmd/compute/takeover"
@@ -83,11 +81,8 @@ func (r *Restore) writeAsSuccessor(ctx context.Context, point target.Point, dir 
 		return nil, err
 	}
 
-	if !signal.Ignored(syscall.SIGHUP) { // a terminal that hangs up must not leave the primary fenced
-		var stop context.CancelFunc
-		ctx, stop = signal.NotifyContext(ctx, syscall.SIGHUP)
-		defer stop()
-	}
+	ctx, stop := r.CancelOnHangup(ctx) // a terminal that hangs up must not leave the primary fenced
+	defer stop()
 	err = s.Run(ctx, func(ctx context.Context) (err error) {
 		r.purpose.TakeOver = s.ID
 		if r.purpose.Latest {

@@ -122,8 +122,8 @@ func (r *run) slowDisk(ctx context.Context) error {
 	return err
 }
 
-// wipe takes a node's data directory away: it must come back as a new one, and fetch all from the others. The first node, which would make a cluster of its own,
-// is told to join like the others.
+// wipe takes a node's data directory away: it must come back as a new one, and fetch all from the others. The first
+// node, which would make a cluster of its own, is told to join like the others.
 func (r *run) wipe(ctx context.Context) error {
 	v := r.victim()
 	n := r.cluster.Nodes[v]

@@ -220,7 +220,8 @@ func TestPausedNodes(t *testing.T) {
 			r := leads.Run(ctx, "backup", "now", "--timeout", "20s")
 			g := leads.Run(ctx, "gc", "--timeout", "20s") // of the nodes all but the one that sleeps, and the store
 			away := fmt.Sprintf("garbage collection failed on node%d: the node does not respond", old+1)
-			return g.Code == 0 || g.Code == 1 && strings.Contains(g.Stderr, away) && strings.Contains(g.Stdout, "objects in the object store removed"), r.Stderr + g.Stdout + g.Stderr
+			isPartial := g.Code == 1 && strings.Contains(g.Stderr, away) && strings.Contains(g.Stdout, "objects in the object store removed")
+			return g.Code == 0 || isPartial, r.Stderr + g.Stdout + g.Stderr
 		})
 		if err := c.Nodes[old].Signal(syscall.SIGCONT); err != nil {
 			t.Fatal(err)

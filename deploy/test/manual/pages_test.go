@@ -66,5 +66,5 @@ func isUserPage(path string) bool {
 	if slices.Contains([]string{"docs/CONTRIBUTING.md", "docs/reference/commands.md"}, path) {
 		return false
 	}
-	return path == "README.md" || strings.HasPrefix(path, "docs/") && !strings.HasPrefix(path, "docs/internals/")
+	return path == "README.md" || (strings.HasPrefix(path, "docs/") && !strings.HasPrefix(path, "docs/internals/"))
 }

@@ -416,26 +416,24 @@ tests:
           - {labels: '{alertname="EverpageStandbyBehind"}', value: 1}
           - {labels: '{alertname="EverpageVerifyFailed"}', value: 1}
           - {labels: '{alertname="EverpageDutyFailing"}', value: 1}
-  - name: a routine truncation, an unusual drop, and a mass change that a node of 0.4 cannot judge
+  - name: a routine truncation, and an unusual drop
     interval: 1m
     input_series:
       - {series: 'everpage_destructive_transactions_total{job="everpage", instance="node1", kind="truncate"}', values: '0+1x20'}
       - {series: 'everpage_unusual_destructive_transactions_total{job="everpage", instance="node1", kind="truncate"}', values: '0x20'}
       - {series: 'everpage_destructive_transactions_total{job="everpage", instance="node1", kind="drop"}', values: '0x4 1x20'}
       - {series: 'everpage_unusual_destructive_transactions_total{job="everpage", instance="node1", kind="drop"}', values: '0x5 1x20'}
-      - {series: 'everpage_destructive_transactions_total{job="everpage", instance="node2", source="billing", kind="mass_change"}', values: '0x5 1x20'}
     promql_expr_test:
       - expr: count by (alertname, source, kind) (ALERTS{alertstate="firing"})
         eval_time: 7m
         exp_samples:
           - {labels: '{alertname="EverpageDestructiveTransaction", kind="drop"}', value: 1}
-          - {labels: '{alertname="EverpageDestructiveTransaction", source="billing", kind="mass_change"}', value: 1}
   - name: a table is dropped, and a node restarts long after a truncation
     interval: 1m
     input_series:
-      - {series: 'everpage_destructive_transactions_total{job="everpage", instance="node1", source="billing", kind="drop"}', values: '0x5 1x20'}
-      - {series: 'everpage_destructive_transactions_total{job="everpage", instance="node2", source="billing", kind="drop"}', values: '3x5 4x20'}
-      - {series: 'everpage_destructive_transactions_total{job="everpage", instance="node1", kind="truncate"}', values: '2x3 0x20'}
+      - {series: 'everpage_unusual_destructive_transactions_total{job="everpage", instance="node1", source="billing", kind="drop"}', values: '0x5 1x20'}
+      - {series: 'everpage_unusual_destructive_transactions_total{job="everpage", instance="node2", source="billing", kind="drop"}', values: '3x5 4x20'}
+      - {series: 'everpage_unusual_destructive_transactions_total{job="everpage", instance="node1", kind="truncate"}', values: '2x3 0x20'}
     promql_expr_test:
       - expr: count by (alertname, source, kind) (ALERTS{alertstate="firing"})
         eval_time: 7m

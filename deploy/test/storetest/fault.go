@@ -61,7 +61,7 @@ func (f *Faulty) Get(ctx context.Context, name string, offset, length int64) (io
 		return nil, err
 	}
 	r, err := f.Store.Get(ctx, name, offset, length)
-	if err != nil || !fault.Truncate && !fault.Flip {
+	if err != nil || (!fault.Truncate && !fault.Flip) {
 		return r, err
 	}
 	defer r.Close()

@@ -382,7 +382,8 @@ func (s *Service) place(ctx context.Context, c *command.PutNamedBranch, point *p
 	c.Database = cmp.Or(c.Database, "postgres")
 	c.Masked = c.Masks()
 	if from != nil {
-		c.FromNumber, c.Masked = from.Number, c.Masked || from.Masked && from.Database == c.Database
+		c.FromNumber = from.Number
+		c.Masked = c.Masked || (from.Masked && from.Database == c.Database)
 	}
 	c.Parent, c.Fork = state.Keeper(at.Branch, at.LSN), at.LSN
 	return pageapi.StatusError(s.SetTimeline(c))
