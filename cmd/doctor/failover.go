@@ -51,7 +51,7 @@ func failover(r *Report) (list []Fault) {
 		return list
 	}
 	const startAgent = `start "everpage primary", or read its log if it is running`
-	hasSpare := slices.ContainsFunc(view.Spares, func(spare *pb.PrimaryAgent) bool { return spare.Problem == "" })
+	hasSpare := slices.ContainsFunc(view.Spares, func(spare *pb.PrimaryCopy) bool { return spare.Problem == "" })
 	if r.Status.Primary.Suspended {
 		list = append(list, Fault{
 			Fault: "failover is suspended, so no spare takes over by itself", Cause: "an administrator has suspended it",

@@ -11,8 +11,8 @@ import (
 func TestForgottenServerIsAFault(t *testing.T) {
 	r := healthy()
 	r.Status.Primary = &pb.PrimaryStatus{View: &pb.PrimaryView{
-		Phase: pb.PrimaryView_PHASE_MANAGED, Holder: &pb.PrimaryAgent{Name: "db1"},
-		Spares: []*pb.PrimaryAgent{{Name: "db2", Problem: "why", Forgotten: true}, {Name: "db3"}},
+		Phase: pb.PrimaryView_PHASE_MANAGED, Holder: &pb.PrimaryCopy{Name: "db1"},
+		Spares: []*pb.PrimaryCopy{{Name: "db2", Problem: "why", Forgotten: true}, {Name: "db3"}},
 	}}
 	list := failover(r)
 	isLoss := func(f Fault) bool {
@@ -25,7 +25,7 @@ func TestForgottenServerIsAFault(t *testing.T) {
 
 func TestPausedPrimaryIsNotToBeRestored(t *testing.T) {
 	r := healthy()
-	r.Status.Primary = &pb.PrimaryStatus{View: &pb.PrimaryView{Phase: pb.PrimaryView_PHASE_MANAGED, Holder: &pb.PrimaryAgent{Name: "db1"}}}
+	r.Status.Primary = &pb.PrimaryStatus{View: &pb.PrimaryView{Phase: pb.PrimaryView_PHASE_MANAGED, Holder: &pb.PrimaryCopy{Name: "db1"}}}
 	r.Status.Leader = ""
 	r.PrimaryError = "timeout"
 	list := primary(r)

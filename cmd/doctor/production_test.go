@@ -25,7 +25,7 @@ func TestRisks(t *testing.T) {
 		riskUnlimitedSlots: advise("max_slot_wal_keep_size"),
 		riskSubscriptions:  advise(stream.NeedSubscribers),
 		riskNoSpare: func(r *Report) {
-			r.Status.Primary = &pb.PrimaryStatus{View: &pb.PrimaryView{Phase: pb.PrimaryView_PHASE_MANAGED, Holder: &pb.PrimaryAgent{Name: "db1"}}}
+			r.Status.Primary = &pb.PrimaryStatus{View: &pb.PrimaryView{Phase: pb.PrimaryView_PHASE_MANAGED, Holder: &pb.PrimaryCopy{Name: "db1"}}}
 		},
 		riskNoRetention: func(r *Report) { r.Retention.Seconds = 0 },
 		riskNoStore:     func(r *Report) { r.Stores = []Store{{Node: "node1", Absent: true}} },

@@ -78,9 +78,10 @@ among its agents, or the limit of the control group, less 256MB for the mount. A
 full_page_writes = off in everpage.images.conf, until its settings allow a standby or an archive.
 
 DIR must be empty or absent at first. DIR/data is the data directory; do not start or stop a server
-there yourself. As root, the command runs the server as postgres, and only root may be able to change
-the directories above DIR. With DIR as working directory, status and doctor find the nodes through
-DIR/everpage.yaml. On a machine without a node, they also find that of the systemd unit.`,
+there yourself. As root, the command runs the server as postgres, and only root may be able to
+change the directories above DIR. With DIR as working directory, status and doctor find the nodes
+through DIR/everpage.yaml. On a machine without a node, they also find that of the systemd
+unit.`,
 		Example: `  everpage primary /var/lib/everpage-primary --disk 20GB --create --advertise db1:5432
   everpage primary /var/lib/everpage-primary --disk 20GB --advertise db2:5432 --token-file token
   everpage primary /srv/db --disk 1GB --advertise 127.0.0.1:5433 -- -c shared_buffers=1GB`,

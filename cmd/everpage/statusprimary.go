@@ -12,17 +12,17 @@ import (
 
 // agentsView is the part of status that concerns "everpage primary".
 type agentsView struct {
-	RunsDatabase bool               `json:"runs_database"`         // an agent has made the current primary
-	Holder       *pb.PrimaryAgent   `json:"holder"`                // nil if the lock is free
-	SilentPart   string             `json:"silent_part,omitempty"` // of the holder
-	Spares       []*pb.PrimaryAgent `json:"spares"`
-	URL          string             `json:"url,omitempty"`
-	Setting      string             `json:"synchronous_standby_names,omitempty"`
-	Changing     bool               `json:"quorum_changes"`
-	Refusal      string             `json:"refusal,omitempty"` // of a take-over now
-	Ordered      bool               `json:"failover_ordered"`
-	Suspended    bool               `json:"failover_suspended"`
-	LastFailover *failoverView      `json:"last_failover,omitempty"`
+	RunsDatabase bool              `json:"runs_database"`         // an agent has made the current primary
+	Holder       *pb.PrimaryCopy   `json:"holder"`                // nil if the lock is free
+	SilentPart   string            `json:"silent_part,omitempty"` // of the holder
+	Spares       []*pb.PrimaryCopy `json:"spares"`
+	URL          string            `json:"url,omitempty"`
+	Setting      string            `json:"synchronous_standby_names,omitempty"`
+	Changing     bool              `json:"quorum_changes"`
+	Refusal      string            `json:"refusal,omitempty"` // of a take-over now
+	Ordered      bool              `json:"failover_ordered"`
+	Suspended    bool              `json:"failover_suspended"`
+	LastFailover *failoverView     `json:"last_failover,omitempty"`
 }
 
 type failoverView struct {
@@ -39,7 +39,7 @@ func agentsJSON(st *pb.PrimaryStatus) *agentsView {
 	}
 	view := st.View
 	v := &agentsView{
-		Holder: view.Holder, Spares: append([]*pb.PrimaryAgent{}, view.Spares...), Setting: st.Setting, Changing: st.QuorumChanges,
+		Holder: view.Holder, Spares: append([]*pb.PrimaryCopy{}, view.Spares...), Setting: st.Setting, Changing: st.QuorumChanges,
 		Refusal: view.Refusal, Ordered: view.Order != nil, Suspended: st.Suspended, SilentPart: st.SilentPart,
 		RunsDatabase: view.Phase == pb.PrimaryView_PHASE_MANAGED,
 	}

@@ -126,9 +126,24 @@ func (f *fixture) mount(t *testing.T) {
 	}
 	must(t, err)
 	t.Cleanup(f.unmount)
+	disablePolling(t, f.Mountpoint)
+	if f.OpenDisposable != nil {
+		disablePolling(t, WALPoint(f.Mountpoint))
+	}
 	if f.writesThrough {
 		mounted.passthrough.Store(false)
 	}
+}
+
+// disablePolling makes the kernel learn that a mount does not support poll. Otherwise the first os.Open would ask it, in a
+// system call during which Go cannot stop the world, and a garbage collection in this same process would deadlock. go-fuse
+// answers for the name below, but does not open it itself on a mount that it gets as a descriptor.
+func disablePolling(t *testing.T, point string) {
+	t.Helper()
+	fd, err := unix.Open(filepath.Join(point, ".go-fuse-epoll-hack"), unix.O_RDONLY|unix.O_CLOEXEC, 0)
+	must(t, err)
+	_, err = unix.Poll([]unix.PollFd{{Fd: int32(fd), Events: unix.POLLIN}}, 0)
+	must(t, err, unix.Close(fd))
 }
 
 // remount also empties the kernel's caches.

@@ -10,7 +10,7 @@ import (
 
 func TestDecide(t *testing.T) {
 	const empty, managed = pb.PrimaryView_PHASE_EMPTY, pb.PrimaryView_PHASE_MANAGED
-	other := &pb.PrimaryAgent{Name: "db1"}
+	other := &pb.PrimaryCopy{Name: "db1"}
 	unfit := Own{Problem: errors.New("no FUSE")}
 	for _, c := range []struct {
 		name   string

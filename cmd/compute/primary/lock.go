@@ -53,7 +53,7 @@ func (s lockState) isValid() bool { return time.Now().Before(s.validUntil) }
 
 // newClaim begins a tenure.
 func (r *runner) newClaim() *pb.LockClaim {
-	return &pb.LockClaim{Agent: r.describe(), Tenure: rand.Text(), PeriodMs: r.Period.Milliseconds()}
+	return &pb.LockClaim{Copy: r.describe(), Tenure: rand.Text(), PeriodMs: r.Period.Milliseconds()}
 }
 
 // newLock starts asking for the lock.

@@ -191,19 +191,19 @@ func (r *runner) watch(ctx context.Context, purpose pb.WatchPrimaryRequest_Purpo
 	if err != nil {
 		return nil, err
 	}
-	req := &pb.WatchPrimaryRequest{Agent: r.describe(), Purpose: purpose, Known: known}
+	req := &pb.WatchPrimaryRequest{Copy: r.describe(), Purpose: purpose, Known: known}
 	if purpose == pb.WatchPrimaryRequest_PURPOSE_WAIT {
 		switch {
 		case r.checkAt.IsZero() && known == nil: // it does not know yet whether it is of any use
 			req.Purpose = pb.WatchPrimaryRequest_PURPOSE_LOOK
 		case r.problem != nil:
-			req.Agent.Problem = r.problem.Error()
+			req.Copy.Problem = r.problem.Error()
 		case r.failedStarts > 1 && time.Since(r.failedAt) < suspectFor:
-			req.Agent.Problem = errNoStart.Error()
+			req.Copy.Problem = errNoStart.Error()
 		case time.Since(r.gaveWayAt) < suspectFor:
-			req.Agent.Problem = errUnreachable.Error()
+			req.Copy.Problem = errUnreachable.Error()
 		case time.Now().Before(r.notBefore): // no order may wait for it
-			req.Agent.Problem = "its last attempts to run the primary have failed; see its log"
+			req.Copy.Problem = "its last attempts to run the primary have failed; see its log"
 		}
 	}
 	for _, d := range directories {
@@ -221,15 +221,15 @@ func (r *runner) watch(ctx context.Context, purpose pb.WatchPrimaryRequest_Purpo
 	return view, err
 }
 
-func (r *runner) describe() *pb.PrimaryAgent {
-	return &pb.PrimaryAgent{Name: r.Name, Address: r.Address, SendsWal: true}
+func (r *runner) describe() *pb.PrimaryCopy {
+	return &pb.PrimaryCopy{Name: r.Name, Address: r.Address, SendsWal: true}
 }
 
 // leave takes the agent off the list of spares. Otherwise it drops out a little later.
 func (r *runner) leave(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), leaveTimeout)
 	defer cancel()
-	_, _ = r.nodes.client().WatchPrimary(ctx, &pb.WatchPrimaryRequest{Agent: r.describe(), Purpose: pb.WatchPrimaryRequest_PURPOSE_LEAVE})
+	_, _ = r.nodes.client().WatchPrimary(ctx, &pb.WatchPrimaryRequest{Copy: r.describe(), Purpose: pb.WatchPrimaryRequest_PURPOSE_LEAVE})
 }
 
 func (r *runner) removeReplaced(ctx context.Context, view *pb.PrimaryView) {
@@ -287,7 +287,7 @@ const urlOptions = "target_session_attrs=read-write&connect_timeout=2&keepalives
 
 // URL returns the connection string that finds the primary among the agents of a view, and those at other addresses.
 func URL(view *pb.PrimaryView, addresses ...string) string {
-	for _, c := range append([]*pb.PrimaryAgent{view.Holder}, view.Spares...) {
+	for _, c := range append([]*pb.PrimaryCopy{view.Holder}, view.Spares...) {
 		if c != nil {
 			addresses = append(addresses, c.Address)
 		}

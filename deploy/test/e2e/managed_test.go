@@ -115,7 +115,7 @@ func (m *managed) startSpare(c *primarytest.Agent, args ...string) {
 func (m *managed) awaitSpare(c *primarytest.Agent) {
 	m.t.Helper()
 	m.awaitView("the agent is a spare", func(v *pb.PrimaryView) bool {
-		return slices.ContainsFunc(v.Spares, func(x *pb.PrimaryAgent) bool { return x.Address == c.Address && x.Problem == "" })
+		return slices.ContainsFunc(v.Spares, func(x *pb.PrimaryCopy) bool { return x.Address == c.Address && x.Problem == "" })
 	})
 }
 

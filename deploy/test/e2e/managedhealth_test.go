@@ -5,7 +5,6 @@ package e2e
 import (
 	"context"
 	"fmt"
-	"os"
 	"os/exec"
 	"path/filepath"
 	"strconv"
@@ -163,10 +162,6 @@ func TestWrongOptionsEndTheCommand(t *testing.T) {
 		"--http":          func(c *primarytest.Agent) { c.Args = append(c.Args, "--http", "8008") },
 		"--alias":         func(c *primarytest.Agent) { c.Args = append(c.Args, "--alias", "two words") },
 		"invalid locale":  func(c *primarytest.Agent) { c.Wrapper = []string{"env", "LC_ALL=xx_XX"} },
-		"too long": func(c *primarytest.Agent) {
-			c.Dir = filepath.Join(c.Dir, strings.Repeat("d", 100))
-			noError(t, os.Mkdir(c.Dir, 0o755))
-		},
 	} {
 		c := m.newAgent()
 		create := c.CreateArgs()

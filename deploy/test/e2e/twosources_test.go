@@ -123,7 +123,7 @@ func TestTwoSources(t *testing.T) {
 	_, err = admin.DropHistory(t.Context(), &pb.DropHistoryRequest{Branch: c.Branch})
 	wantText(t, fmt.Sprint(err), `"everpage detach --source billing"`) // the node itself names the source
 	billing.Must(t, "detach")
-	out, err = w.withEnv(t, "billing", "y\n", "history", "drop", branch)
+	out, err = w.withEnv(t, "billing", "y\n", "history", "drop", branch, "--abandon-mounts") // of the clone
 	if err != nil {
 		t.Error(err)
 	}

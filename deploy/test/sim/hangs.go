@@ -168,7 +168,7 @@ func (w *world) awaitSpares(a *arguments) {
 		if err != nil {
 			return err
 		}
-		hasProblem := func(spare *pb.PrimaryAgent) bool { return spare.Problem != "" }
+		hasProblem := func(spare *pb.PrimaryCopy) bool { return spare.Problem != "" }
 		if len(view.Spares) < len(m.hosts)-1 || slices.ContainsFunc(view.Spares, hasProblem) {
 			return fmt.Errorf("some are not: %v", view)
 		}

@@ -92,7 +92,7 @@ func (m *managed) hostsNamed(name string) []*agentHost {
 }
 
 func isAgentName(name string) bool {
-	return name == "holder" || name == "spares" || strings.HasPrefix(name, "cop")
+	return name == "holder" || name == "spares" || strings.HasPrefix(name, "agent")
 }
 
 func eachAgent(action func(*agentHost)) func(*world, *arguments) {

@@ -60,7 +60,7 @@ var successions = map[failover.Succession]pb.HoldLockResponse_Succession{
 	failover.ReadySpare:  pb.HoldLockResponse_SUCCESSION_SPARE,
 }
 
-func agentFromWire(c *pb.PrimaryAgent) (command.PrimaryAgent, error) {
+func agentFromWire(c *pb.PrimaryCopy) (command.PrimaryAgent, error) {
 	address, err := stream.ParseAddress(c.GetAddress())
 	if err != nil || address != c.GetAddress() || c.GetName() == "" || len(c.Name) > maxTakeOverHolder {
 		return command.PrimaryAgent{}, status.Error(codes.InvalidArgument, "invalid name or address of an agent")
@@ -76,10 +76,10 @@ func directoryFromWire(d *pb.PrimaryDirectory) failover.Directory {
 
 // watcherFromWire also accepts a request without an agent, which only looks.
 func watcherFromWire(req *pb.WatchPrimaryRequest) (who failover.Agent, err error) {
-	if req.Agent == nil && req.Purpose == pb.WatchPrimaryRequest_PURPOSE_LOOK {
+	if req.Copy == nil && req.Purpose == pb.WatchPrimaryRequest_PURPOSE_LOOK {
 		return failover.Agent{SendsWAL: true}, nil
 	}
-	who.PrimaryAgent, err = agentFromWire(req.Agent)
+	who.PrimaryAgent, err = agentFromWire(req.Copy)
 	if err != nil {
 		return who, err
 	}
@@ -87,8 +87,8 @@ func watcherFromWire(req *pb.WatchPrimaryRequest) (who failover.Agent, err error
 		return who, status.Errorf(codes.InvalidArgument, "an agent can have at most %d directories", maxDirectories)
 	}
 	who.Role = roles[req.Purpose]
-	who.SendsWAL = req.Agent.SendsWal
-	who.Problem = pg.Text(req.Agent.Problem[:min(len(req.Agent.Problem), maxProblem)])
+	who.SendsWAL = req.Copy.SendsWal
+	who.Problem = pg.Text(req.Copy.Problem[:min(len(req.Copy.Problem), maxProblem)])
 	for _, d := range req.Directories {
 		if !datadir.TakeOverID.MatchString(d.Id) {
 			return who, status.Error(codes.InvalidArgument, "invalid ID of a directory")
@@ -99,7 +99,7 @@ func watcherFromWire(req *pb.WatchPrimaryRequest) (who failover.Agent, err error
 }
 
 func claimFromWire(c *pb.LockClaim) (failover.Claim, error) {
-	who, err := agentFromWire(c.GetAgent())
+	who, err := agentFromWire(c.GetCopy())
 	if err != nil {
 		return failover.Claim{}, err
 	}
@@ -107,7 +107,7 @@ func claimFromWire(c *pb.LockClaim) (failover.Claim, error) {
 	if c.Tenure == "" || len(c.Tenure) > maxTenure || !isPeriod {
 		return failover.Claim{}, status.Error(codes.InvalidArgument, "invalid tenure or period of the primary lock")
 	}
-	return failover.Claim{PrimaryAgent: who, Tenure: c.Tenure, Period: time.Duration(c.PeriodMs) * time.Millisecond, SendsWAL: c.Agent.SendsWal}, nil
+	return failover.Claim{PrimaryAgent: who, Tenure: c.Tenure, Period: time.Duration(c.PeriodMs) * time.Millisecond, SendsWAL: c.Copy.SendsWal}, nil
 }
 
 func viewToWire(v failover.View) *pb.PrimaryView {
@@ -116,10 +116,10 @@ func viewToWire(v failover.View) *pb.PrimaryView {
 		CarriedOut: v.CarriedOut, AcceptsWal: true, Configuration: v.Configuration, Starting: v.Starting,
 	}
 	if v.Holder != nil {
-		view.Holder = &pb.PrimaryAgent{Name: v.Holder.Name, Address: v.Holder.Address}
+		view.Holder = &pb.PrimaryCopy{Name: v.Holder.Name, Address: v.Holder.Address}
 	}
 	for _, x := range v.Spares {
-		view.Spares = append(view.Spares, &pb.PrimaryAgent{Name: x.Name, Address: x.Address, Problem: x.Problem, Forgotten: x.Forgotten})
+		view.Spares = append(view.Spares, &pb.PrimaryCopy{Name: x.Name, Address: x.Address, Problem: x.Problem, Forgotten: x.Forgotten})
 	}
 	if v.Refusal != nil {
 		view.Refusal = pg.Text(v.Refusal.Error())

@@ -222,7 +222,8 @@ func (HoldLockResponse_Succession) EnumDescriptor() ([]byte, []int) {
 	return file_everpage_v1_primary_proto_rawDescGZIP(), []int{7, 1}
 }
 
-type PrimaryAgent struct {
+// PrimaryCopy describes an agent.
+type PrimaryCopy struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`                          // its machine and directory
 	Address       string                 `protobuf:"bytes,2,opt,name=address,proto3" json:"address,omitempty"`                    // HOST:PORT of its server
@@ -233,20 +234,20 @@ type PrimaryAgent struct {
 	sizeCache     protoimpl.SizeCache
 }
 
-func (x *PrimaryAgent) Reset() {
-	*x = PrimaryAgent{}
+func (x *PrimaryCopy) Reset() {
+	*x = PrimaryCopy{}
 	mi := &file_everpage_v1_primary_proto_msgTypes[0]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
 
-func (x *PrimaryAgent) String() string {
+func (x *PrimaryCopy) String() string {
 	return protoimpl.X.MessageStringOf(x)
 }
 
-func (*PrimaryAgent) ProtoMessage() {}
+func (*PrimaryCopy) ProtoMessage() {}
 
-func (x *PrimaryAgent) ProtoReflect() protoreflect.Message {
+func (x *PrimaryCopy) ProtoReflect() protoreflect.Message {
 	mi := &file_everpage_v1_primary_proto_msgTypes[0]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
@@ -258,40 +259,40 @@ func (x *PrimaryAgent) ProtoReflect() protoreflect.Message {
 	return mi.MessageOf(x)
 }
 
-// Deprecated: Use PrimaryAgent.ProtoReflect.Descriptor instead.
-func (*PrimaryAgent) Descriptor() ([]byte, []int) {
+// Deprecated: Use PrimaryCopy.ProtoReflect.Descriptor instead.
+func (*PrimaryCopy) Descriptor() ([]byte, []int) {
 	return file_everpage_v1_primary_proto_rawDescGZIP(), []int{0}
 }
 
-func (x *PrimaryAgent) GetName() string {
+func (x *PrimaryCopy) GetName() string {
 	if x != nil {
 		return x.Name
 	}
 	return ""
 }
 
-func (x *PrimaryAgent) GetAddress() string {
+func (x *PrimaryCopy) GetAddress() string {
 	if x != nil {
 		return x.Address
 	}
 	return ""
 }
 
-func (x *PrimaryAgent) GetProblem() string {
+func (x *PrimaryCopy) GetProblem() string {
 	if x != nil {
 		return x.Problem
 	}
 	return ""
 }
 
-func (x *PrimaryAgent) GetForgotten() bool {
+func (x *PrimaryCopy) GetForgotten() bool {
 	if x != nil {
 		return x.Forgotten
 	}
 	return false
 }
 
-func (x *PrimaryAgent) GetSendsWal() bool {
+func (x *PrimaryCopy) GetSendsWal() bool {
 	if x != nil {
 		return x.SendsWal
 	}
@@ -301,7 +302,7 @@ func (x *PrimaryAgent) GetSendsWal() bool {
 // LockClaim asks for the primary lock.
 type LockClaim struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Agent         *PrimaryAgent          `protobuf:"bytes,1,opt,name=agent,proto3" json:"agent,omitempty"`
+	Copy          *PrimaryCopy           `protobuf:"bytes,1,opt,name=copy,proto3" json:"copy,omitempty"`
 	Tenure        string                 `protobuf:"bytes,2,opt,name=tenure,proto3" json:"tenure,omitempty"` // random, and new for each acquisition
 	PeriodMs      int64                  `protobuf:"varint,3,opt,name=period_ms,json=periodMs,proto3" json:"period_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -338,9 +339,9 @@ func (*LockClaim) Descriptor() ([]byte, []int) {
 	return file_everpage_v1_primary_proto_rawDescGZIP(), []int{1}
 }
 
-func (x *LockClaim) GetAgent() *PrimaryAgent {
+func (x *LockClaim) GetCopy() *PrimaryCopy {
 	if x != nil {
-		return x.Agent
+		return x.Copy
 	}
 	return nil
 }
@@ -438,7 +439,7 @@ func (x *PrimaryDirectory) GetForkLsn() uint64 {
 
 type WatchPrimaryRequest struct {
 	state         protoimpl.MessageState      `protogen:"open.v1"`
-	Agent         *PrimaryAgent               `protobuf:"bytes,1,opt,name=agent,proto3" json:"agent,omitempty"`
+	Copy          *PrimaryCopy                `protobuf:"bytes,1,opt,name=copy,proto3" json:"copy,omitempty"`
 	Purpose       WatchPrimaryRequest_Purpose `protobuf:"varint,2,opt,name=purpose,proto3,enum=everpage.v1.WatchPrimaryRequest_Purpose" json:"purpose,omitempty"`
 	Directories   []*PrimaryDirectory         `protobuf:"bytes,3,rep,name=directories,proto3" json:"directories,omitempty"` // that the agent has
 	Known         *PrimaryView                `protobuf:"bytes,4,opt,name=known,proto3" json:"known,omitempty"`             // the node waits a moment for another answer than this
@@ -476,9 +477,9 @@ func (*WatchPrimaryRequest) Descriptor() ([]byte, []int) {
 	return file_everpage_v1_primary_proto_rawDescGZIP(), []int{3}
 }
 
-func (x *WatchPrimaryRequest) GetAgent() *PrimaryAgent {
+func (x *WatchPrimaryRequest) GetCopy() *PrimaryCopy {
 	if x != nil {
-		return x.Agent
+		return x.Copy
 	}
 	return nil
 }
@@ -507,8 +508,8 @@ func (x *WatchPrimaryRequest) GetKnown() *PrimaryView {
 type PrimaryView struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Phase         PrimaryView_Phase      `protobuf:"varint,1,opt,name=phase,proto3,enum=everpage.v1.PrimaryView_Phase" json:"phase,omitempty"`
-	Holder        *PrimaryAgent          `protobuf:"bytes,2,opt,name=holder,proto3" json:"holder,omitempty"` // absent if the lock is free or has expired
-	Spares        []*PrimaryAgent        `protobuf:"bytes,3,rep,name=spares,proto3" json:"spares,omitempty"`
+	Holder        *PrimaryCopy           `protobuf:"bytes,2,opt,name=holder,proto3" json:"holder,omitempty"` // absent if the lock is free or has expired
+	Spares        []*PrimaryCopy         `protobuf:"bytes,3,rep,name=spares,proto3" json:"spares,omitempty"`
 	Followed      string                 `protobuf:"bytes,4,opt,name=followed,proto3" json:"followed,omitempty"`   // the directory that the nodes follow, if any
 	Resumable     string                 `protobuf:"bytes,5,opt,name=resumable,proto3" json:"resumable,omitempty"` // one of the request whose server may be started again
 	Replaced      []string               `protobuf:"bytes,6,rep,name=replaced,proto3" json:"replaced,omitempty"`   // those of the request that may be deleted
@@ -562,14 +563,14 @@ func (x *PrimaryView) GetPhase() PrimaryView_Phase {
 	return PrimaryView_PHASE_EMPTY
 }
 
-func (x *PrimaryView) GetHolder() *PrimaryAgent {
+func (x *PrimaryView) GetHolder() *PrimaryCopy {
 	if x != nil {
 		return x.Holder
 	}
 	return nil
 }
 
-func (x *PrimaryView) GetSpares() []*PrimaryAgent {
+func (x *PrimaryView) GetSpares() []*PrimaryCopy {
 	if x != nil {
 		return x.Spares
 	}
@@ -2055,15 +2056,15 @@ var File_everpage_v1_primary_proto protoreflect.FileDescriptor
 
 const file_everpage_v1_primary_proto_rawDesc = "" +
 	"\n" +
-	"\x19everpage/v1/primary.proto\x12\veverpage.v1\"\x91\x01\n" +
-	"\fPrimaryAgent\x12\x12\n" +
+	"\x19everpage/v1/primary.proto\x12\veverpage.v1\"\x90\x01\n" +
+	"\vPrimaryCopy\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
 	"\aaddress\x18\x02 \x01(\tR\aaddress\x12\x18\n" +
 	"\aproblem\x18\x03 \x01(\tR\aproblem\x12\x1c\n" +
 	"\tforgotten\x18\x04 \x01(\bR\tforgotten\x12\x1b\n" +
-	"\tsends_wal\x18\x05 \x01(\bR\bsendsWal\"q\n" +
-	"\tLockClaim\x12/\n" +
-	"\x05agent\x18\x01 \x01(\v2\x19.everpage.v1.PrimaryAgentR\x05agent\x12\x16\n" +
+	"\tsends_wal\x18\x05 \x01(\bR\bsendsWal\"n\n" +
+	"\tLockClaim\x12,\n" +
+	"\x04copy\x18\x01 \x01(\v2\x18.everpage.v1.PrimaryCopyR\x04copy\x12\x16\n" +
 	"\x06tenure\x18\x02 \x01(\tR\x06tenure\x12\x1b\n" +
 	"\tperiod_ms\x18\x03 \x01(\x03R\bperiodMs\"\x96\x01\n" +
 	"\x10PrimaryDirectory\x12\x0e\n" +
@@ -2071,9 +2072,9 @@ const file_everpage_v1_primary_proto_rawDesc = "" +
 	"\fshutdown_lsn\x18\x02 \x01(\x04R\vshutdownLsn\x12\x18\n" +
 	"\acluster\x18\x03 \x01(\tR\acluster\x12\x1a\n" +
 	"\btimeline\x18\x04 \x01(\rR\btimeline\x12\x19\n" +
-	"\bfork_lsn\x18\x05 \x01(\x04R\aforkLsn\"\xcf\x02\n" +
-	"\x13WatchPrimaryRequest\x12/\n" +
-	"\x05agent\x18\x01 \x01(\v2\x19.everpage.v1.PrimaryAgentR\x05agent\x12B\n" +
+	"\bfork_lsn\x18\x05 \x01(\x04R\aforkLsn\"\xcc\x02\n" +
+	"\x13WatchPrimaryRequest\x12,\n" +
+	"\x04copy\x18\x01 \x01(\v2\x18.everpage.v1.PrimaryCopyR\x04copy\x12B\n" +
 	"\apurpose\x18\x02 \x01(\x0e2(.everpage.v1.WatchPrimaryRequest.PurposeR\apurpose\x12?\n" +
 	"\vdirectories\x18\x03 \x03(\v2\x1d.everpage.v1.PrimaryDirectoryR\vdirectories\x12.\n" +
 	"\x05known\x18\x04 \x01(\v2\x18.everpage.v1.PrimaryViewR\x05known\"R\n" +
@@ -2081,11 +2082,11 @@ const file_everpage_v1_primary_proto_rawDesc = "" +
 	"\fPURPOSE_LOOK\x10\x00\x12\x10\n" +
 	"\fPURPOSE_WAIT\x10\x01\x12\x11\n" +
 	"\rPURPOSE_LEAVE\x10\x02\x12\x10\n" +
-	"\fPURPOSE_HOLD\x10\x03\"\x88\x05\n" +
+	"\fPURPOSE_HOLD\x10\x03\"\x86\x05\n" +
 	"\vPrimaryView\x124\n" +
-	"\x05phase\x18\x01 \x01(\x0e2\x1e.everpage.v1.PrimaryView.PhaseR\x05phase\x121\n" +
-	"\x06holder\x18\x02 \x01(\v2\x19.everpage.v1.PrimaryAgentR\x06holder\x121\n" +
-	"\x06spares\x18\x03 \x03(\v2\x19.everpage.v1.PrimaryAgentR\x06spares\x12\x1a\n" +
+	"\x05phase\x18\x01 \x01(\x0e2\x1e.everpage.v1.PrimaryView.PhaseR\x05phase\x120\n" +
+	"\x06holder\x18\x02 \x01(\v2\x18.everpage.v1.PrimaryCopyR\x06holder\x120\n" +
+	"\x06spares\x18\x03 \x03(\v2\x18.everpage.v1.PrimaryCopyR\x06spares\x12\x1a\n" +
 	"\bfollowed\x18\x04 \x01(\tR\bfollowed\x12\x1c\n" +
 	"\tresumable\x18\x05 \x01(\tR\tresumable\x12\x1a\n" +
 	"\breplaced\x18\x06 \x03(\tR\breplaced\x12\x18\n" +
@@ -2220,7 +2221,7 @@ var file_everpage_v1_primary_proto_goTypes = []any{
 	(PrimaryView_Phase)(0),            // 1: everpage.v1.PrimaryView.Phase
 	(HoldLockResponse_Standing)(0),    // 2: everpage.v1.HoldLockResponse.Standing
 	(HoldLockResponse_Succession)(0),  // 3: everpage.v1.HoldLockResponse.Succession
-	(*PrimaryAgent)(nil),              // 4: everpage.v1.PrimaryAgent
+	(*PrimaryCopy)(nil),               // 4: everpage.v1.PrimaryCopy
 	(*LockClaim)(nil),                 // 5: everpage.v1.LockClaim
 	(*PrimaryDirectory)(nil),          // 6: everpage.v1.PrimaryDirectory
 	(*WatchPrimaryRequest)(nil),       // 7: everpage.v1.WatchPrimaryRequest
@@ -2254,14 +2255,14 @@ var file_everpage_v1_primary_proto_goTypes = []any{
 	(*RedeemPrimaryTokenRequest)(nil), // 35: everpage.v1.RedeemPrimaryTokenRequest
 }
 var file_everpage_v1_primary_proto_depIdxs = []int32{
-	4,  // 0: everpage.v1.LockClaim.agent:type_name -> everpage.v1.PrimaryAgent
-	4,  // 1: everpage.v1.WatchPrimaryRequest.agent:type_name -> everpage.v1.PrimaryAgent
+	4,  // 0: everpage.v1.LockClaim.copy:type_name -> everpage.v1.PrimaryCopy
+	4,  // 1: everpage.v1.WatchPrimaryRequest.copy:type_name -> everpage.v1.PrimaryCopy
 	0,  // 2: everpage.v1.WatchPrimaryRequest.purpose:type_name -> everpage.v1.WatchPrimaryRequest.Purpose
 	6,  // 3: everpage.v1.WatchPrimaryRequest.directories:type_name -> everpage.v1.PrimaryDirectory
 	8,  // 4: everpage.v1.WatchPrimaryRequest.known:type_name -> everpage.v1.PrimaryView
 	1,  // 5: everpage.v1.PrimaryView.phase:type_name -> everpage.v1.PrimaryView.Phase
-	4,  // 6: everpage.v1.PrimaryView.holder:type_name -> everpage.v1.PrimaryAgent
-	4,  // 7: everpage.v1.PrimaryView.spares:type_name -> everpage.v1.PrimaryAgent
+	4,  // 6: everpage.v1.PrimaryView.holder:type_name -> everpage.v1.PrimaryCopy
+	4,  // 7: everpage.v1.PrimaryView.spares:type_name -> everpage.v1.PrimaryCopy
 	9,  // 8: everpage.v1.PrimaryView.order:type_name -> everpage.v1.FailoverOrder
 	5,  // 9: everpage.v1.HoldLockRequest.claim:type_name -> everpage.v1.LockClaim
 	6,  // 10: everpage.v1.HoldLockRequest.directory:type_name -> everpage.v1.PrimaryDirectory
