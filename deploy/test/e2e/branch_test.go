@@ -1,6 +1,7 @@
 package e2e
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"net/url"
@@ -30,6 +31,7 @@ type sqlEndpoint struct {
 	binary  string
 	wrapper []string  // a command that runs the binary
 	cmd     *exec.Cmd // nil while it is stopped
+	flag    string    // by which an earlier release names the endpoint
 }
 
 func newEndpoint(t *testing.T, n *nodetest.Node, args ...string) *sqlEndpoint {
@@ -88,7 +90,7 @@ func (d *sqlEndpoint) stop(signal syscall.Signal) {
 // branch runs a subcommand that prints a connection string.
 func (d *sqlEndpoint) branch(n *nodetest.Node, args ...string) string {
 	d.t.Helper()
-	return strings.TrimSpace(n.Must(d.t, append([]string{"branch", "--endpoint", d.address()}, args...)...))
+	return strings.TrimSpace(n.Must(d.t, append([]string{"branch", cmp.Or(d.flag, "--endpoint"), d.address()}, args...)...))
 }
 
 // through is a connection string with this endpoint in it.

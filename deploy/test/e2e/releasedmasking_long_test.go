@@ -17,6 +17,7 @@ func testReleasedMasking(t *testing.T, release string) {
 	d := newEndpoint(t, n)
 	d.stop(syscall.SIGTERM)
 	d.wrapper = []string{"sh", "-c", `shift; exec "$0" "$@"`, release}
+	d.flag = "--door"
 	d.start()
 	const summary = "select count(*) || ' ' || min(what) from orders"
 	script, certificate := scriptFile(t, "update orders set what = 'masked'"), filepath.Join(t.TempDir(), "ci.pem")
@@ -36,6 +37,7 @@ func testReleasedMasking(t *testing.T, release string) {
 		t.Fatal(err)
 	}
 	d.wrapper = nil
+	d.flag = ""
 	d.start()
 	queryFails(t, developer("create", "between", "--from", "staging"), "create database own", "permission denied")
 	d.branch(n, "restore", "below", "has10")
