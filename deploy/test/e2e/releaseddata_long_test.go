@@ -111,7 +111,9 @@ func TestDataOfEarlierReleases(t *testing.T) {
 			s := newPrimary(t)
 			n := nodetest.New(t, nodetest.Config{Binary: old, Data: filepath.Join(t.TempDir(), "node"),
 				Args: append([]string{"--store", "file://" + objects, "--segment-blocks", "64"}, args...)})
+			n.LacksFrames = c.version == "0.1" || c.version == "0.2"
 			h := writeReleasedHistory(t, n, s)
+			n.LacksFrames = false
 			var clones cloneHome
 			if c.clones {
 				clones = writeReleasedClones(t, n)

@@ -34,6 +34,9 @@ func releasedConfig(t *testing.T, binary, objects string, args ...string) nodete
 func writeReleasedSources(t *testing.T, release string, c *nodetest.Cluster) (all releasedSources, d *sqlEndpoint) {
 	d = newEndpoint(t, c.Nodes[0].WithBinary(release), "--server", c.Addresses())
 	d.stop(syscall.SIGTERM)
+	if release == releaseBefore(t, "0.3") {
+		d.flag = "--door"
+	}
 	d.wrapper = []string{"sh", "-c", `shift; exec "$0" "$@"`, release}
 	d.start()
 	for _, name := range []string{"default", "billing"} {
@@ -137,6 +140,7 @@ func testReleasedSources(t *testing.T, release string) {
 		t.Fatal(err)
 	}
 	d.wrapper = nil
+	d.flag = ""
 	d.start()
 	all.check(t, n, d)
 	all.write(t, n, d)

@@ -99,13 +99,17 @@ func (n *Node) Digest(ctx context.Context, at pg.LSN) (sum uint64, pages int, er
 		return 0, 0, err
 	}
 	defer c.Close()
+	read := c.Pages
+	if n.LacksFrames {
+		read = n.pagesOverGRPC
+	}
 	var total, count atomic.Uint64
 	group, readCtx := errgroup.WithContext(ctx)
 	group.SetLimit(digestReaders)
 	pos := pageapi.Position{LSN: at}
 	_, err = c.Relations(ctx, pos, func(f pg.RelFork, blocks pg.BlockNumber) error {
 		group.Go(func() error {
-			relation, err := digest(readCtx, c, pos, f, blocks)
+			relation, err := digest(readCtx, read, pos, f, blocks)
 			total.Add(relation) // so their order does not matter
 			count.Add(uint64(blocks))
 			return err
@@ -119,7 +123,7 @@ func (n *Node) Digest(ctx context.Context, at pg.LSN) (sum uint64, pages int, er
 }
 
 // digest is one number for a relation's name, size and pages.
-func digest(ctx context.Context, c *pageapi.Client, at pageapi.Position, f pg.RelFork, size pg.BlockNumber) (uint64, error) {
+func digest(ctx context.Context, read pageReader, at pageapi.Position, f pg.RelFork, size pg.BlockNumber) (uint64, error) {
 	h := xxhash.New()
 	fmt.Fprintln(h, f, size)
 	blocks, pages := make([]pg.BlockNumber, 0, digestBatch), make([]byte, digestBatch*pg.BlockSize)
@@ -129,7 +133,7 @@ func digest(ctx context.Context, c *pageapi.Client, at pageapi.Position, f pg.Re
 			blocks = append(blocks, b)
 		}
 		dst := pages[:len(blocks)*pg.BlockSize]
-		if _, err := c.Pages(ctx, at, f, blocks, dst); err != nil {
+		if _, err := read(ctx, at, f, blocks, dst); err != nil {
 			return 0, fmt.Errorf("%s from block %d: %w", f, from, err)
 		}
 		h.Write(dst)

@@ -59,6 +59,9 @@ type Config struct {
 
 // Node is a node that was started, and a way to ask it. Source and WithBinary return other ways to ask the same node.
 type Node struct {
+	// LacksFrames makes Digest read over gRPC, as it must from releases before 0.3.
+	LacksFrames bool
+
 	*process
 	source string // that commands and calls name; empty: none
 	binary string // that runs commands; empty: the node's own
@@ -182,13 +185,13 @@ func (n *Node) waitUntilUp(ctx context.Context, offset int64) error {
 }
 
 // Source returns the same node with all commands and calls about one source.
-func (n *Node) Source(name string) *Node { return &Node{n.process, name, n.binary} }
+func (n *Node) Source(name string) *Node { return &Node{n.LacksFrames, n.process, name, n.binary} }
 
 // SourceName is the name that was given to Source, or empty.
 func (n *Node) SourceName() string { return n.source }
 
 // WithBinary returns the same node with commands run by another build, such as an earlier release.
-func (n *Node) WithBinary(binary string) *Node { return &Node{n.process, n.source, binary} }
+func (n *Node) WithBinary(binary string) *Node { return &Node{n.LacksFrames, n.process, n.source, binary} }
 
 // commandBinary is the program that runs commands.
 func (n *Node) commandBinary() string { return cmp.Or(n.binary, n.cfg.Binary) }

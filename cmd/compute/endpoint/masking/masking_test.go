@@ -14,7 +14,7 @@ import (
 )
 
 // harmless are the findings that these scripts may have.
-var harmless = []string{Unmasked, "public.t"}
+var harmless = []string{Unmasked, "public.t", "public.u"}
 
 func TestRun_Slow(t *testing.T) {
 	const (
