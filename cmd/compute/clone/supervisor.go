@@ -127,8 +127,8 @@ func (s *Supervisor) keeper(ctx context.Context, name string) (*keeper, error) {
 
 // protocol is raised when clones get something that an earlier supervisor would ignore. 1: phases and the sandbox. 2: sources.
 // 3: writers. 4: mounted restores, disk limits and the queries for features. 5: the check of the sort order.
-// 6: damaged pages. 7: partial copies. 8: limits that change, or that a primary keeps.
-const protocol = 8
+// 6: damaged pages. 7: partial copies. 8: limits that change, or that a primary keeps. 9: overlay format 4.
+const protocol = 9
 
 // answer is what the supervisor says to its clients.
 type answer struct {
