@@ -191,7 +191,9 @@ func (n *Node) Source(name string) *Node { return &Node{n.LacksFrames, n.process
 func (n *Node) SourceName() string { return n.source }
 
 // WithBinary returns the same node with commands run by another build, such as an earlier release.
-func (n *Node) WithBinary(binary string) *Node { return &Node{n.LacksFrames, n.process, n.source, binary} }
+func (n *Node) WithBinary(binary string) *Node {
+	return &Node{n.LacksFrames, n.process, n.source, binary}
+}
 
 // commandBinary is the program that runs commands.
 func (n *Node) commandBinary() string { return cmp.Or(n.binary, n.cfg.Binary) }
