@@ -6,7 +6,6 @@ import (
 	"io"
 	"io/fs"
 	"os"
-
 	"path/filepath"
 	"sync"
 	"syscall"

@@ -180,8 +180,8 @@ func (c *Client) StartNew(ctx context.Context, made *Clone) (State, error) {
 	return s, nil
 }
 
-// replaceOutdated ends a supervisor of an earlier release, which would start a new clone without isolating it. The
-// clones go on, and the next call starts a new supervisor.
+// replaceOutdated ends a supervisor of an earlier release, which might not isolate a new clone, or not know its format.
+// The clones go on, and the next call starts a new supervisor.
 func (c *Client) replaceOutdated(ctx context.Context) error {
 	conn, err := c.dial(ctx)
 	if err != nil {
