@@ -207,6 +207,7 @@ func (s *State) ageDropped() {
 	}
 	if s.Source.Purging() && s.Source.ID == "" { // the default source stays, as it was before its first attach
 		s.Source.Removed, s.Retention, s.RetentionBytes, s.Keep, s.Proofs, s.Follow.Primary = 0, 0, 0, command.Keep{}, nil, ""
+		s.RetentionSet = false
 	}
 	if len(over) > 0 {
 		forgetLineages(s, over)

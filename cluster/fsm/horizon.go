@@ -23,6 +23,7 @@ func (s *State) setRetention(c *command.SetRetention) error {
 	}
 	if !c.SameWindow {
 		s.Retention, s.RetentionBytes = c.Retention, c.Bytes
+		s.RetentionSet = s.Format >= SenderFormat
 	}
 	s.Keep = s.Keep.With(c.Keep, c.Changes)
 	s.Points = s.Points.prune(s.Keep)

@@ -61,6 +61,7 @@ type Source struct {
 
 	Retention      time.Duration `json:",omitempty"`
 	RetentionBytes uint64        `json:",omitempty"`
+	RetentionSet   bool          `json:",omitempty"`
 	Keep           command.Keep  `json:",omitzero"`
 	Points         Points        `json:",omitempty"`
 	Horizons       []Horizon     `json:",omitempty"`
@@ -207,7 +208,8 @@ func (src *Source) view(whole *State) *State {
 
 		Source: src.SourceInfo, Follow: src.Follow, Branches: src.Branches, Named: src.Named, Main: src.Main, NextTimeline: src.NextTimeline, Left: src.Left,
 		Restored: src.Restored, TakeOvers: src.TakeOvers, Primary: src.Primary, Files: src.Files, Proofs: src.Proofs, Roots: src.Roots,
-		Retention: src.Retention, RetentionBytes: src.RetentionBytes, Keep: src.Keep, Points: src.Points, Horizons: src.Horizons, Leases: src.Leases,
+		Retention: src.Retention, RetentionBytes: src.RetentionBytes, RetentionSet: src.RetentionSet, Keep: src.Keep,
+		Points: src.Points, Horizons: src.Horizons, Leases: src.Leases,
 		Map: src.Map, MapEpoch: src.MapEpoch, Chunks: src.Chunks, Inventory: src.Inventory, Manifests: src.Manifests, CollectedUS: src.CollectedUS,
 	}
 	for _, n := range whole.Nodes {
@@ -228,7 +230,8 @@ func sourceOf(v *State) *Source {
 	return &Source{
 		SourceInfo: v.Source, Follow: v.Follow, Branches: v.Branches, Named: v.Named, Main: v.Main, NextTimeline: v.NextTimeline, Left: v.Left,
 		Restored: v.Restored, TakeOvers: v.TakeOvers, Primary: v.Primary, Files: v.Files, Proofs: v.Proofs, Roots: v.Roots,
-		Retention: v.Retention, RetentionBytes: v.RetentionBytes, Keep: v.Keep, Points: v.Points, Horizons: v.Horizons, Leases: v.Leases,
+		Retention: v.Retention, RetentionBytes: v.RetentionBytes, RetentionSet: v.RetentionSet, Keep: v.Keep,
+		Points: v.Points, Horizons: v.Horizons, Leases: v.Leases,
 		Map: v.Map, MapEpoch: v.MapEpoch, Chunks: v.Chunks, Inventory: v.Inventory, Manifests: v.Manifests, CollectedUS: v.CollectedUS,
 	}
 }

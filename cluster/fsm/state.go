@@ -82,11 +82,13 @@ type State struct {
 	Retention   time.Duration
 	// RetentionBytes is the amount of WAL whose history is kept if Retention is 0. If both are 0, everything is kept.
 	RetentionBytes uint64
-	Horizons       []Horizon // by lineage
-	Leases         []Lease   // by number
-	NextLease      uint64
-	Keep           command.Keep `json:",omitzero"`
-	Points         Points       `json:",omitempty"`
+	// RetentionSet distinguishes a policy that keeps everything from no policy. It requires SenderFormat.
+	RetentionSet bool      `json:",omitempty"`
+	Horizons     []Horizon // by lineage
+	Leases       []Lease   // by number
+	NextLease    uint64
+	Keep         command.Keep `json:",omitzero"`
+	Points       Points       `json:",omitempty"`
 
 	// Chunks lists, in order, the chunks that clients read from dedicated replicas. Their shards' replicas keep them
 	// too, so that backups, shard moves and database copies need only the shard.

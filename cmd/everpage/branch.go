@@ -85,9 +85,7 @@ func (t *targetFlags) hasTarget() bool {
 
 // point resolves the target in the parent.
 func (f *branchFlags) point(ctx context.Context, parent *pageapi.Client) (*pb.BranchPoint, error) {
-	resolver := f.targets(parent, "branch")
-	resolver.RefuseLag = true
-	at, err := resolver.Position(ctx, f.at.Spec)
+	at, err := f.targets(parent, "branch").Position(ctx, f.at.Spec)
 	isLatest := !f.at.hasTarget() || (f.at.Text != nil && strings.EqualFold(*f.at.Text, "latest"))
 	return &pb.BranchPoint{Branch: at.Branch, Lsn: uint64(at.LSN), Latest: isLatest}, err
 }

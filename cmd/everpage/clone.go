@@ -181,7 +181,7 @@ clients can also connect to localhost, with the password that their role had at 
 			}
 			defer client.Close()
 			resolver := g.targets(client, "clone")
-			resolver.RefuseLag = !kind.standby
+			resolver.AllowLag = kind.standby
 			point, err := resolver.Resolve(ctx, at.Spec)
 			pos, resolution := point.Position(), &point.Resolution
 			short, cancel := context.WithTimeout(ctx, g.timeout)

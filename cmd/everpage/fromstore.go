@@ -86,12 +86,7 @@ func (g *globals) fromStoreOptions(url, keyFile string) (opt fromstore.Options, 
 
 // withTemporaryNode runs a task whose clients connect to a temporary node for an object store.
 func (g *globals) withTemporaryNode(ctx context.Context, opt fromstore.Options, task func(context.Context) error) (err error) {
-	if !signal.Ignored(syscall.SIGHUP) { // a lost terminal must not leave the scratch directory behind
-		var stop context.CancelFunc
-		ctx, stop = signal.NotifyContext(ctx, syscall.SIGHUP)
-		defer stop()
-	}
-	signal.Notify(make(chan os.Signal, 1), syscall.SIGPIPE) // nor must a closed pipe
+	signal.Notify(make(chan os.Signal, 1), syscall.SIGPIPE) // a closed pipe must not leave the scratch directory behind
 	g.backup, err = fromstore.New(opt)
 	if err != nil {
 		return err

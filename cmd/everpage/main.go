@@ -53,6 +53,11 @@ func run(args []string) int {
 	g := &globals{}
 	root := g.newRoot()
 	root.SetArgs(args)
+	if stopsOnHangup(root, args) {
+		var release context.CancelFunc
+		ctx, release = signal.NotifyContext(ctx, syscall.SIGHUP) // a closing terminal sends it twice, so a second one does not kill
+		defer release()
+	}
 	command, err := root.ExecuteContextC(ctx)
 	if err == nil {
 		return exitOK
@@ -68,6 +73,12 @@ func run(args []string) int {
 		fmt.Fprintf(os.Stderr, "Try \"%s --help\" for more information.\n", command.CommandPath())
 	}
 	return code
+}
+
+// stopsOnHangup reports whether SIGHUP stops the command as SIGTERM does. It does not under nohup, and "primary" reloads.
+func stopsOnHangup(root *cobra.Command, args []string) bool {
+	command, _, err := root.Find(args)
+	return err == nil && command.CommandPath() != "everpage primary" && !signal.Ignored(syscall.SIGHUP)
 }
 
 // ended is why a command ended: a call that Ctrl-C took back looks as if no node had answered.

@@ -101,7 +101,7 @@ func (g *globals) pointToOtherSources(cmd *cobra.Command, search sourceSearch) {
 	for i, name := range names {
 		all.Go(func() error {
 			var found, command string
-			targets := &target.Resolver{Timeout: min(g.timeout, otherSourceTimeout), NoLeases: true, Messages: io.Discard}
+			targets := &target.Resolver{Timeout: min(g.timeout, otherSourceTimeout), NoLeases: true, AllowLag: true, Messages: io.Discard}
 			var err error
 			if targets.Client, err = g.clientFor(name); err == nil {
 				defer targets.Client.Close()

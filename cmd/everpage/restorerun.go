@@ -5,9 +5,7 @@ import (
 	"fmt"
 	"io"
 	"os"
-	"os/signal"
 	"path/filepath"
-	"syscall"
 
 	"github.com/spf13/cobra"
 
@@ -22,8 +20,7 @@ import (
 // restoreEnv returns what package restore needs of a command. client may be nil.
 func (g *globals) restoreEnv(client *pageapi.Client) restore.Env {
 	env := restore.Env{
-		CancelOnHangup: cancelOnHangup,
-		Client:         client, Server: g.server, Source: g.source, Access: g.access, AccessFlags: g.accessFlags(), Timeout: g.timeout,
+		Client: client, Server: g.server, Source: g.source, Access: g.access, AccessFlags: g.accessFlags(), Timeout: g.timeout,
 		Messages: os.Stderr, Hint: g.hint, Label: g.currentLabel,
 		NewProgress: func() restore.Progress { return newProgress(os.Stderr, g.quiet) },
 	}
@@ -150,11 +147,4 @@ func (r *restoreFlags) manage(cmd *cobra.Command, job *restore.Restore) error {
 		return err
 	}
 	return salvageError(v.Salvage)
-}
-
-func cancelOnHangup(ctx context.Context) (context.Context, context.CancelFunc) {
-	if signal.Ignored(syscall.SIGHUP) {
-		return context.WithCancel(ctx)
-	}
-	return signal.NotifyContext(ctx, syscall.SIGHUP)
 }

@@ -49,6 +49,7 @@ func (u *undoFlags) run(cmd *cobra.Command, g *globals) (err error) {
 	var before pageapi.Position // the first of the transactions
 	defer func() { err = g.locateDamage(cmd, pool, before, err) }()
 	targets := g.targets(client, "undo")
+	targets.AllowLag = true // the script compares each row with the server's
 	now, err := targets.Readable(ctx, target.Spec{Branch: u.span.Branch})
 	if err != nil {
 		return err

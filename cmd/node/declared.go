@@ -41,8 +41,12 @@ func retentionOf(s *fsm.State) Retention {
 }
 
 // mayReplace reports whether a declared retention may take the place of that of a new source. The operator may have
-// set a limit since the node's last start, so it is only ever extended. No limit is the default, and gives way.
-func (r Retention) mayReplace(current Retention) bool {
+// set a policy since the node's last start, so it is only ever extended.
+func (r Retention) mayReplace(s *fsm.State) bool {
+	current := retentionOf(s)
+	if current == (Retention{}) {
+		return r == current || !s.RetentionSet
+	}
 	return r == (Retention{}) || (r.Duration >= current.Duration && r.WALBytes >= current.WALBytes)
 }
 
@@ -160,7 +164,7 @@ func (s *source) setDeclaredRetention(ctx context.Context) error {
 		return err
 	}
 	declared := s.node.cfg.Declared.Retention
-	if !declared.mayReplace(retentionOf(s.cluster.State())) {
+	if !declared.mayReplace(s.cluster.State()) {
 		return nil // reportDifferences tells doctor
 	}
 	_, err = s.cluster.Propose(ctx, declared.command())

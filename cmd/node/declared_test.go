@@ -39,9 +39,12 @@ func TestDeclaredRetentionShortensNoLimit(t *testing.T) {
 		{hour, forever, true}, {size, forever, true}, {day, hour, true}, {forever, day, true},
 		{hour, day, false}, {size, hour, false}, {day, size, false},
 	} {
-		if got := c.declared.mayReplace(c.current); got != c.want {
+		if got := c.declared.mayReplace(&fsm.State{Retention: c.current.Duration, RetentionBytes: c.current.WALBytes}); got != c.want {
 			t.Errorf("%+v: got %t", c, got)
 		}
+	}
+	if day.mayReplace(&fsm.State{RetentionSet: true}) {
+		t.Error("a declared limit replaces the operator's choice to keep everything")
 	}
 }
 

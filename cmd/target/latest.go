@@ -53,12 +53,18 @@ func (r *Resolver) lookUpCurrent(ctx context.Context, s Spec) (Point, error) {
 	return p, err
 }
 
-// checkLag implements Resolver.RefuseLag. A time that precedes the last commit is not at the end, so it passes.
-func (r *Resolver) checkLag(p Point) error {
-	if !r.RefuseLag || !p.AtEnd || r.latest == nil || !r.latest.Lagging || p.Branch != r.latest.Branch {
+// checkLag refuses the end of main if the primary is known to have later commits. A time that precedes the last commit
+// is not at the end, so it passes.
+func (r *Resolver) checkLag(s Spec, p Point) error {
+	if r.AllowLag || !p.AtEnd || r.latest == nil || !r.latest.Lagging || p.Branch != r.latest.Branch {
 		return nil
 	}
-	return pageapi.Errorf(pageapi.Unavailable, "%s; try again with a longer --timeout, or do without those commits by the target --lsn %s", r.Staleness(), p.LSN)
+	flag := "--lsn"
+	if s.boundsSpan {
+		flag = "--to"
+	}
+	return pageapi.Errorf(pageapi.Unavailable, "%s; try again with a longer --timeout, or do without those commits by the target %s %s",
+		r.Staleness(), flag, p.LSN)
 }
 
 // ErrUnknownTime marks the refusal of a time up to which the history is not known to be complete.

@@ -35,9 +35,9 @@ type Resolver struct {
 	// RequireLatest is for the successor of a lost primary. A target at the end of main then fails, and does not merely
 	// warn, if a node that cannot be reached may have later commits.
 	RequireLatest bool
-	// RefuseLag is for a command that makes a copy. A target at the end of main then fails, and does not merely warn, if
-	// the primary is known to have later commits.
-	RefuseLag bool
+	// AllowLag is for a caller that catches up with the primary by itself, or that reads as a hot standby does. A target at
+	// the end of main then only warns, and does not fail, if the primary is known to have later commits.
+	AllowLag bool
 	// Provisional is for a take-over, which establishes the latest state later. It hardly waits for a silent primary, and
 	// omits the warning that this state may lack commits.
 	Provisional bool
@@ -82,8 +82,11 @@ func (r *Resolver) Resolve(ctx context.Context, s Spec) (Point, error) {
 		})
 	}
 	p, err := r.lookUpCurrent(ctx, s)
+	if err == nil {
+		err = r.checkLag(s, p)
+	}
 	if err == nil && !s.boundsSpan {
-		err = cmp.Or(r.checkLag(p), r.checkTimeIsKnown(p))
+		err = r.checkTimeIsKnown(p)
 	}
 	if err == nil && p.Warning != "" {
 		fmt.Fprintln(r.Messages, "warning:", p.Warning)

@@ -24,7 +24,7 @@ func (r *Restore) resolve(ctx context.Context, owner owner) (target.Point, error
 	}
 	resolver := r.NewResolver()
 	resolver.RequireLatest = r.InPlace && !r.TakeOver
-	resolver.RefuseLag = !r.TakeOver && !r.Standby
+	resolver.AllowLag = r.TakeOver || r.Standby
 	resolver.Provisional = r.TakeOver
 	point, err := r.Resolve(ctx, resolver, r.Target)
 	if err != nil {

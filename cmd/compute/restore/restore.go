@@ -35,9 +35,6 @@ type Env struct {
 	Hint        func(command string) string      // makes a suggested command name the source
 	Label       func(ctx context.Context) string // "main", or the name of the selected branch
 
-	// CancelOnHangup returns a context that SIGHUP cancels, where that would otherwise end the process.
-	CancelOnHangup func(context.Context) (context.Context, context.CancelFunc)
-
 	NewResolver func() *target.Resolver
 	Resolve     func(context.Context, *target.Resolver, target.Spec) (target.Point, error)
 	// ConnectAdmin returns a client for a take-over, and the flags with which another command gets its access.

@@ -81,8 +81,6 @@ func (r *Restore) writeAsSuccessor(ctx context.Context, point target.Point, dir 
 		return nil, err
 	}
 
-	ctx, stop := r.CancelOnHangup(ctx) // a terminal that hangs up must not leave the primary fenced
-	defer stop()
 	err = s.Run(ctx, func(ctx context.Context) (err error) {
 		r.purpose.TakeOver = s.ID
 		if r.purpose.Latest {

@@ -123,12 +123,13 @@ func TestBranchOutlastsARestartOfItsEndpoint_Slow(t *testing.T) {
 		mustQuery(t, dev, "create unlogged table own as select generate_series(1, 1000)")
 		mustQuery(t, dev, "alter system set work_mem = '7MB'")
 		mustQuery(t, dev, "alter database postgres set enable_seqscan = off")
-		for round := 1; round <= 2; round++ {
+		for i, signal := range []syscall.Signal{syscall.SIGTERM, syscall.SIGHUP} {
+			round := i + 1
 			mustQuery(t, dev, fill)
 			if err := connectTo(t, dev).Exec(t.Context(), "begin; insert into own values (0)").Close(); err != nil {
 				t.Fatal(err)
 			}
-			d.stop(syscall.SIGTERM)
+			d.stop(signal)
 			d.start()
 			if notices := loginNotices(t, dev); notices != "" {
 				t.Errorf("the first session was told %q", notices)

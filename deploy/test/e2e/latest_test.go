@@ -99,14 +99,21 @@ func TestLatestHasEveryCommit_Slow(t *testing.T) {
 		s.MustSQL(t, "postgres", "begin", "insert into t values (0)", "rollback")
 		mustBeCurrent(t, n, "", "lsn")
 		xid := commit(t)
-		refused(t, n, 0, behind, "lsn", "--timeout", "3s")
+		refused(t, n, 5, behind, "lsn", "--timeout", "3s")
 		resume()
 		mustBeCurrent(t, n, " "+xid+" ", "lsn")
 	})
 	t.Run("late WAL", func(t *testing.T) {
 		resume := pauseBackend(t, s, "walsender")
 		xid := commit(t)
-		refused(t, n, 0, behind, "rel", "size", "t", "--timeout", "3s")
+		for _, command := range [][]string{{"rel", "size", "t"}, {"changes"}, {"diff", "t", "--from", "xid-" + first}} {
+			r := n.Run(t.Context(), append(command, "--timeout", "3s")...)
+			_, suggested, found := strings.Cut(r.Stderr, "by the target ")
+			if r.Code != 5 || !found {
+				t.Fatalf("everpage %q while the node lags: exit code %d\n%s", command, r.Code, r.Stderr)
+			}
+			mustBeCurrent(t, n, "", append(command, strings.Fields(suggested)...)...)
+		}
 		mustBeCurrent(t, n, first, "lsn", "--xid", first)
 		dir := filepath.Join(t.TempDir(), "copy")
 		for _, command := range [][]string{{"restore", dir}, {"branch", "create", "late"}, {"clone", "create", "late", "--clones", newCloneHome(t, n).Dir}} {

@@ -265,6 +265,14 @@ func TestCreationOnNewNodes_Slow(t *testing.T) {
 	healthy(t, m.node(), "in a new database")
 }
 
+func TestCreationKeepsAChosenRetention_Slow(t *testing.T) {
+	t.Parallel()
+	m := newManaged(t, 1)
+	m.node().Must(t, "retention", "set", "forever")
+	m.create()
+	wantText(t, m.node().Must(t, "retention", "show"), "retention forever")
+}
+
 func TestPrimaryIsLeftForAnAttachedServer_Slow(t *testing.T) {
 	t.Parallel()
 	m := newManaged(t, 1)

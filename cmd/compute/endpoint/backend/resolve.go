@@ -16,7 +16,7 @@ import (
 // Resolve finds the moment that a client's text means. zone is the client's TimeZone; without one, the session shows
 // times in the primary's, which therefore applies.
 func (s *source) Resolve(ctx context.Context, text, zone string) (sqlproxy.Moment, error) {
-	targets := &target.Resolver{Client: s.client, Timeout: s.cluster.Timeout, Messages: io.Discard}
+	targets := &target.Resolver{Client: s.client, Timeout: s.cluster.Timeout, Messages: io.Discard, AllowLag: true}
 	targets.Zones.Primary = sync.OnceValues(func() (target.PrimaryZones, error) {
 		ctx, cancel := context.WithTimeout(ctx, s.cluster.Timeout)
 		defer cancel()

@@ -210,7 +210,7 @@ func (a *admin) AttachHolder(ctx context.Context, req *pb.AttachHolderRequest) (
 	}
 	s := a.n.cluster.State()
 	retention := &command.SetRetention{Retention: s.Retention, Bytes: s.RetentionBytes}
-	if *retention == (command.SetRetention{}) && !a.n.opt.DeclaresRetention {
+	if *retention == (command.SetRetention{}) && !s.RetentionSet && !a.n.opt.DeclaresRetention {
 		retention.Retention = firstRetention
 		if _, err := a.n.cluster.Propose(ctx, retention); err != nil {
 			return nil, adminError(err)
