@@ -110,7 +110,6 @@ type shardKey struct {
 
 // Status is the progress of an Uploader.
 type Status struct {
-	Uploads  uint64
 	Last     time.Time // time of the last successful round, even if no pages were due
 	LSN      pg.LSN    // end of that upload on the newest lineage
 	Uploaded uint64    // bytes of layers
@@ -201,7 +200,6 @@ func (u *Uploader) note(err error) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	if u.st.Err = err; err == nil {
-		u.st.Uploads++
 		u.st.Last = time.Now()
 	}
 }

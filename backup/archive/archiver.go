@@ -60,9 +60,7 @@ type Status struct {
 	Gaps       []Gap  // what is missing before Begin
 	Segments   uint64 // uploaded since the start
 	Pieces     uint64
-	Bytes      uint64 // of WAL
-	Uploaded   uint64 // after compression
-	Err        error  // why nothing is uploaded now
+	Err        error // why nothing is uploaded now
 	Moved      time.Time
 }
 
@@ -384,8 +382,6 @@ func (a *Archiver) putObject(ctx context.Context, h head, body store.Body) error
 		} else {
 			s.Pieces++
 		}
-		s.Bytes += uint64(to - from)
-		s.Uploaded += uint64(body.Size())
 	})
 	return nil
 }

@@ -134,7 +134,7 @@ func (a *Archiver) delegate(ctx context.Context, helper string, start pg.LSN, pr
 		cancel(errHelperLate)
 		delay = time.Since(began)
 	})
-	uploaded, err := a.opt.Delegate(call, helper, start, func() error { return previous.wait(call) })
+	_, err = a.opt.Delegate(call, helper, start, func() error { return previous.wait(call) })
 	if err != nil && call.Err() != nil {
 		err = context.Cause(call)
 	}
@@ -151,11 +151,7 @@ func (a *Archiver) delegate(ctx context.Context, helper string, start pg.LSN, pr
 		a.opt.Log.Warn("another node could not archive a WAL segment, so this node does", "node", helper, "start", start, "error", err)
 		return delay, err
 	}
-	a.update(func(s *Status) {
-		s.Segments++
-		s.Bytes += uint64(a.opt.ID.SegmentSize)
-		s.Uploaded += uint64(uploaded)
-	})
+	a.update(func(s *Status) { s.Segments++ })
 	return delay, nil
 }
 

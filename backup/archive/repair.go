@@ -12,24 +12,19 @@ import (
 	"everpage/wal/pg"
 )
 
-// Repairs is the outcome of Archiver.Repair.
+// Repairs is the outcome of Archiver.RepairWith.
 type Repairs struct {
 	Uploaded []Gap    // WAL that was uploaded again
 	Damaged  []string // corrupt objects that the spool cannot replace
 	Lost     []Gap    // WAL that a recovery needs, and that neither the archive nor the spool has
 }
 
-// Repair uploads again the WAL that has disappeared from the archive, and replaces those of the suspected objects that
-// are corrupt. A recovery starts at the LSN needed; older WAL is repaired only from where the archive begins. Repair may
-// be called on any node, whether or not Run is running.
-func (a *Archiver) Repair(ctx context.Context, spool Spool, needed pg.LSN, suspects []string) (r Repairs, err error) {
-	return a.RepairWith(ctx, spool, needed, suspects, func(_ context.Context, _ store.Store, _ string, check func() error) error { return check() })
-}
-
 // Prover returns the result of check, which reads a suspected object, or an earlier one that still holds.
 type Prover func(ctx context.Context, s store.Store, name string, check func() error) error
 
-// RepairWith is Repair for a caller that remembers damage.
+// RepairWith uploads again the WAL that has disappeared from the archive, and replaces those of the suspected objects that
+// prove finds corrupt. A recovery starts at the LSN needed; older WAL is repaired only from where the archive begins. It
+// may be called on any node, whether or not Run is running.
 func (a *Archiver) RepairWith(ctx context.Context, spool Spool, needed pg.LSN, suspects []string, prove Prover) (r Repairs, err error) {
 	id, tli := a.opt.ID, a.opt.History.Timeline
 	status := a.Status() // before the listing, which must then reach its end

@@ -112,7 +112,7 @@ func (s *scene) archive(fill byte, end pg.LSN) {
 	s.remove(s.original, "wal/")
 	a := archive.New(archive.Options{Store: store.Encrypt(s.original, s.keys), ID: testArchive, History: wal.History{Timeline: 1}})
 	for _, needed := range []pg.LSN{segment + 1, end} {
-		_, err := a.Repair(s.Context(), filledSpool{fill, end}, needed, nil)
+		_, err := a.RepairWith(s.Context(), filledSpool{fill, end}, needed, nil, nil)
 		s.must(err)
 	}
 	s.remove(s.original, segmentName(1)+".00000000-00000001-")

@@ -21,7 +21,6 @@ import (
 // BackupOptions configures [Backup].
 type BackupOptions struct {
 	Label         string                  // default "everpage base backup"
-	MaxRate       int                     // rate limit in kB/s, 32 to 1048576; 0 is no limit
 	SkipChecksums bool                    // disable the server's verification of page checksums
 	Begin         func(BackupStart) error // called before the first file
 	Progress      func(done, total int64) // bytes; called about every MB. total is the server's estimate
@@ -124,9 +123,6 @@ func backupCommand(major pg.Major, o BackupOptions) string {
 		if o.SkipChecksums {
 			opts = append(opts, "NOVERIFY_CHECKSUMS")
 		}
-		if o.MaxRate > 0 {
-			opts = append(opts, "MAX_RATE "+strconv.Itoa(o.MaxRate))
-		}
 		return "BASE_BACKUP " + strings.Join(opts, " ")
 	}
 	opts = append(opts, "LABEL "+quoteLiteral(label), "PROGRESS true", "CHECKPOINT 'fast'", "WAIT false", "MANIFEST 'yes'", "MANIFEST_CHECKSUMS 'CRC32C'")
@@ -137,9 +133,6 @@ func backupCommand(major pg.Major, o BackupOptions) string {
 	}
 	if o.SkipChecksums {
 		opts = append(opts, "VERIFY_CHECKSUMS false")
-	}
-	if o.MaxRate > 0 {
-		opts = append(opts, "MAX_RATE "+strconv.Itoa(o.MaxRate))
 	}
 	return "BASE_BACKUP ( " + strings.Join(opts, ", ") + " )"
 }
@@ -391,8 +384,5 @@ func (s *sumReader) Read(p []byte) (int, error) {
 	n, err := s.r.Read(p)
 	s.n += int64(n)
 	s.crc = crc32.Update(s.crc, castagnoli, p[:n])
-	if err != nil && !errors.Is(err, io.EOF) {
-		return n, err
-	}
 	return n, err
 }

@@ -81,9 +81,8 @@ const (
 // Status is a Receiver's state.
 type Status struct {
 	State     State     `json:"state"`
-	Err       error     `json:"-"`        // why it waits or stopped
-	Failures  int       `json:"failures"` // attempts that failed in a row
-	RetryAt   time.Time `json:"retry_at,omitzero"`
+	Err       error     `json:"-"`              // why it waits or stopped
+	Failures  int       `json:"failures"`       // attempts that failed in a row
 	Server    Server    `json:"server"`         // as of the last connection
 	Address   string    `json:"-"`              // of Server, as in Conn.Address
 	Since     time.Time `json:"since,omitzero"` // start of the current stream
@@ -149,9 +148,7 @@ func (r *Receiver) Run(ctx context.Context) error {
 		}
 		failures++
 		wait := r.o.Backoff.After(failures)
-		r.setState(func(s *Status) {
-			s.State, s.Err, s.Failures, s.RetryAt = Waiting, err, failures, time.Now().Add(wait)
-		})
+		r.setState(func(s *Status) { s.State, s.Err, s.Failures = Waiting, err, failures })
 		_ = retry.Sleep(ctx, wait) // the next attempt notices that ctx has ended
 	}
 }
@@ -178,7 +175,6 @@ func (r *Receiver) Notify() {
 
 func (r *Receiver) setState(change func(*Status)) {
 	r.mu.Lock()
-	r.status.RetryAt = time.Time{}
 	change(&r.status)
 	s := r.status
 	r.mu.Unlock()

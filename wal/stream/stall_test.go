@@ -14,7 +14,7 @@ import (
 func TestBackupGivesUpOnStalledServer(t *testing.T) {
 	t.Parallel()
 	s := startServer(t, 15, nil)
-	o := stream.BackupOptions{MaxRate: 32, StallTimeout: time.Second, Begin: func(stream.BackupStart) error {
+	o := stream.BackupOptions{StallTimeout: time.Second, Begin: func(stream.BackupStart) error {
 		pid, err := strconv.Atoi(s.MustSQL(t, "postgres", "select pid from pg_stat_replication")[0][0])
 		if err != nil {
 			return err
