@@ -211,8 +211,8 @@ func (f *ShardRestorer) ChunkBytes(ctx context.Context, branch uint32, k placeme
 		return 0, err
 	}
 	layers, limit := m.Layers, m.Bytes()
-	if t, start := f.recent(branch, true); start != 0 {
-		layers, limit = m.path(m.Hi, true), recentChunkBytes(t, m, k, start)
+	if start := f.recent(branch, true); start != 0 {
+		layers, limit = m.path(m.Hi, true), recentChunkBytes(f.Target, m, k, start)
 	}
 	for _, l := range layers {
 		file, err := f.Source.open(m, l)
@@ -238,14 +238,14 @@ func (f *ShardRestorer) Chunk(ctx context.Context, branch uint32, k placement.Ch
 		return err
 	}
 	// What lies below the layers was collected in the store since.
-	t, start := f.recent(branch, true)
-	if have := f.Target.ChunkCoverage(branch, k); have.From < oldestFilled(t, m) && !have.Complete {
+	start := f.recent(branch, true)
+	if have := f.Target.ChunkCoverage(branch, k); have.From < f.oldestFilled(m, start) && !have.Complete {
 		if err := f.Target.Evict(ctx, branch, chunk.Eviction{Chunk: k, UpTo: m.Hi}); err != nil {
 			return err
 		}
 	}
 	if start != 0 {
-		return f.fillRecent(ctx, t, m, &k, start, f.Target.ChunkCoverage(branch, k).From)
+		return f.fillRecent(ctx, m, &k, start, f.Target.ChunkCoverage(branch, k).From)
 	}
 	return f.download(ctx, m, m.Layers, func() error { return f.importChunk(ctx, m, k) })
 }
@@ -300,8 +300,8 @@ func (f *ShardRestorer) fill(ctx context.Context, key shardKey) error {
 	f.mu.Lock()
 	crowded := f.crowded
 	f.mu.Unlock()
-	t, start := f.recent(key.branch, crowded)
-	if have := f.Target.Coverage(key.branch, key.shard); have.From < oldestFilled(t, m) && !have.Complete { // as in Chunk
+	start := f.recent(key.branch, crowded)
+	if have := f.Target.Coverage(key.branch, key.shard); have.From < f.oldestFilled(m, start) && !have.Complete { // as in Chunk
 		if err := f.Target.EvictShards(ctx, key.branch, key.shard, []pg.LSN{m.Hi}); err != nil {
 			return err
 		}
@@ -309,7 +309,7 @@ func (f *ShardRestorer) fill(ctx context.Context, key shardKey) error {
 	if have := f.Target.Coverage(key.branch, key.shard); have.Complete { // another replica has sent it meanwhile
 		return nil
 	} else if start != 0 {
-		return f.fillRecent(ctx, t, m, nil, start, have.From)
+		return f.fillRecent(ctx, m, nil, start, have.From)
 	}
 	return f.download(ctx, m, m.Layers, func() error { return f.importShard(ctx, m) })
 }

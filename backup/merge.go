@@ -117,10 +117,10 @@ func (x *merges) mergeShard(ctx context.Context, g *gathering, key shardKey) (c 
 		}
 		defer x.u.opt.Shared.endMerge()
 	}
-	if history, ok := x.u.opt.History.(merger); ok && key.shard != placement.Metadata {
+	if key.shard != placement.Metadata {
 		layers := m.Layers[s.from:s.to]
 		merge := func(w *pack) (chunk.Layer, error) {
-			return mergeLayers(ctx, x.u.opt.Store, history, layers, chunk.MergeSpec{Forks: x.u.forks(m.Branch)}, bounded{w, room})
+			return mergeLayers(ctx, x.u.opt.Store, x.u.opt.History, layers, chunk.MergeSpec{Forks: x.u.forks(m.Branch)}, bounded{w, room})
 		}
 		err = x.u.opt.Damage.download(ctx, x.u.opt.Store, key, layers, func() (err error) {
 			c, err = x.u.replace(ctx, old, m, s, merge)
@@ -223,12 +223,8 @@ func (x *merges) reexport(ctx context.Context, old Current, m *Manifest, s span)
 // shardBlocks is how many blocks a shard's relations have at the horizon; -1 if that is unknown. It counts once for each
 // branch and round. For the metadata it counts files.
 func (u *Uploader) shardBlocks(ctx context.Context, branch uint32, shard placement.Shard) int64 {
-	history, ok := u.opt.History.(merger)
-	if !ok {
-		return -1
-	}
 	if shard == placement.Metadata {
-		return u.countFiles(ctx, history, branch)
+		return u.countFiles(ctx, branch)
 	}
 	if u.released(ctx, shardKey{branch, shard}).Readers != 0 { // the relations of an expired lineage no longer change
 		return -1
@@ -236,7 +232,7 @@ func (u *Uploader) shardBlocks(ctx context.Context, branch uint32, shard placeme
 	blocks, counted := u.blocks[branch]
 	if !counted {
 		p, _ := u.opt.History.Progress(branch)
-		blocks = countBlocks(ctx, history, branch, oldestOwn(p), u.opt.History.Shards(), u.opt.History.SegmentBlocks())
+		blocks = countBlocks(ctx, u.opt.History, branch, oldestOwn(p), u.opt.History.Shards(), u.opt.History.SegmentBlocks())
 		u.blocks[branch] = blocks
 	}
 	if blocks == nil {
@@ -250,13 +246,13 @@ const fileBytes = 64
 
 // countFiles is how many files have a size in the page store, including dropped ones that it has yet to forget; -1 if
 // that is unknown.
-func (u *Uploader) countFiles(ctx context.Context, history merger, branch uint32) int64 {
+func (u *Uploader) countFiles(ctx context.Context, branch uint32) int64 {
 	files, counted := u.files[branch]
 	if counted {
 		return files
 	}
 	p, _ := u.opt.History.Progress(branch)
-	err := history.Forks(ctx, branch, p.Readable, func(chunk.ForkState) error {
+	err := u.opt.History.Forks(ctx, branch, p.Readable, func(chunk.ForkState) error {
 		files++
 		return nil
 	})

@@ -10,7 +10,7 @@ import (
 // An expired lineage gets no new layers, but its base layers turn into garbage as its descendants replace the pages.
 // This file tells the policy how much. The page store decides what a merge keeps.
 
-// pruner is a History that prunes expired lineages: *chunk.Store.
+// pruner is the part of a History that prunes expired lineages.
 type pruner interface {
 	Prunable(branch uint32) bool
 	Released(ctx context.Context, branch uint32) (chunk.Release, error)
@@ -41,15 +41,11 @@ func (p PruneStats) garbage(now Release) int64 {
 
 // released returns the Release of a shard, or zero if it cannot be pruned. It asks once for each lineage and round.
 func (u *Uploader) released(ctx context.Context, key shardKey) Release {
-	history, ok := u.opt.History.(pruner)
-	if !ok {
-		return Release{}
-	}
 	release, asked := u.releases[key.branch]
 	if !asked {
 		// After an error the release is zero. The page store's own collection reports the same error.
-		release.shards, _ = history.Released(ctx, key.branch)
-		release.metadata = collectedFor(history, key.branch)
+		release.shards, _ = u.opt.History.Released(ctx, key.branch)
+		release.metadata = collectedFor(u.opt.History, key.branch)
 		u.releases[key.branch] = release
 	}
 	switch {

@@ -14,29 +14,20 @@ import (
 // A node that keeps only recent history is filled with one base layer that starts there. That layer is merged from the
 // shard's layers as they are downloaded, so the older versions never reach the disk.
 
-// recentTarget is a Target that can be filled so: *chunk.Store.
-type recentTarget interface {
-	merger
-	Progress(branch uint32) (chunk.Progress, bool)
-	Size(branch uint32, fork pg.RelFork, at pg.LSN) (blocks uint32, ok bool, err error)
-}
-
-// recent tells where the history of a branch is to start in the target; nil and 0 if all of it is wanted.
-func (f *ShardRestorer) recent(branch uint32, crowded bool) (recentTarget, pg.LSN) {
-	if t, ok := f.Target.(recentTarget); ok && f.Start != nil {
-		if start := f.Start(branch, crowded); start != 0 {
-			return t, start
-		}
+// recent tells where the history of a branch is to start in the target; 0 if all of it is wanted.
+func (f *ShardRestorer) recent(branch uint32, crowded bool) pg.LSN {
+	if f.Start == nil {
+		return 0
 	}
-	return nil, 0
+	return f.Start(branch, crowded)
 }
 
-// oldestFilled is the oldest LSN at which a fill from a manifest can start. t is nil for a fill with all history.
-func oldestFilled(t recentTarget, m *Manifest) pg.LSN {
-	if t == nil {
+// oldestFilled is the oldest LSN at which a fill from a manifest can start. start is the result of recent.
+func (f *ShardRestorer) oldestFilled(m *Manifest, start pg.LSN) pg.LSN {
+	if start == 0 {
 		return m.Lo()
 	}
-	p, _ := t.Progress(m.Branch)
+	p, _ := f.Target.Progress(m.Branch)
 	return max(m.Lo(), p.Horizon)
 }
 
@@ -44,7 +35,7 @@ func oldestFilled(t recentTarget, m *Manifest) pg.LSN {
 const imageAttempts = 2
 
 // fillRecent fills a shard, or one chunk of it, with its history from start on. The target has the versions above have.
-func (f *ShardRestorer) fillRecent(ctx context.Context, t recentTarget, m *Manifest, k *placement.Chunk, start, have pg.LSN) error {
+func (f *ShardRestorer) fillRecent(ctx context.Context, m *Manifest, k *placement.Chunk, start, have pg.LSN) error {
 	im, err := f.beginImport(ctx, m, k)
 	if err != nil {
 		return err
@@ -55,7 +46,7 @@ func (f *ShardRestorer) fillRecent(ctx context.Context, t recentTarget, m *Manif
 		layers = layers[:last+1]
 	}
 	fill := func(layers []Layer) error {
-		return f.download(ctx, m, layers, func() error { return f.importMerged(ctx, t, im.Attempt(), layers, spec) })
+		return f.download(ctx, m, layers, func() error { return f.importMerged(ctx, im.Attempt(), layers, spec) })
 	}
 	// An image layer spares reading nearly all history. It may start later than is wanted, be damaged, or lack a newer fork.
 	images := slices.DeleteFunc(slices.Clone(m.Images()), func(l Layer) bool { return l.Hi > have || l.Hi < m.Layers[0].Hi })
@@ -70,11 +61,11 @@ func (f *ShardRestorer) fillRecent(ctx context.Context, t recentTarget, m *Manif
 	return fill(layers)
 }
 
-func (f *ShardRestorer) importMerged(ctx context.Context, t recentTarget, im *chunk.Import, layers []Layer, spec chunk.MergeSpec) error {
+func (f *ShardRestorer) importMerged(ctx context.Context, im *chunk.Import, layers []Layer, spec chunk.MergeSpec) error {
 	r, w := io.Pipe()
 	merged := make(chan error, 1)
 	go func() {
-		_, err := mergeLayers(ctx, f.Store, t, layers, spec, w)
+		_, err := mergeLayers(ctx, f.Store, f.Target, layers, spec, w)
 		w.CloseWithError(err)
 		merged <- err
 	}()
@@ -98,12 +89,12 @@ func (f *ShardRestorer) sizer(ctx context.Context, crowded bool) func(shardKey) 
 		if err != nil {
 			return 0
 		}
-		t, start := f.recent(key.branch, crowded)
+		start := f.recent(key.branch, crowded)
 		if start == 0 {
 			return m.Bytes()
 		}
 		if _, counted := blocks[key.branch]; !counted {
-			blocks[key.branch] = countBlocks(ctx, t, key.branch, start, m.Shards, m.SegmentBlocks)
+			blocks[key.branch] = countBlocks(ctx, f.Target, key.branch, start, m.Shards, m.SegmentBlocks)
 		}
 		bytes := bytesOf(m.path(m.Hi, true))
 		if n := blocks[key.branch]; n != nil {
@@ -114,7 +105,7 @@ func (f *ShardRestorer) sizer(ctx context.Context, crowded bool) func(shardKey) 
 }
 
 // recentChunkBytes bounds how many bytes a chunk's pages take at an LSN.
-func recentChunkBytes(t recentTarget, m *Manifest, k placement.Chunk, at pg.LSN) int64 {
+func recentChunkBytes(t Target, m *Manifest, k placement.Chunk, at pg.LSN) int64 {
 	blocks := int64(m.SegmentBlocks)
 	if n, ok, err := t.Size(m.Branch, k.RelFork, at); err == nil && ok && k.Spc != 0 {
 		blocks = min(blocks, max(int64(n)-int64(k.Segment)*blocks, 1))

@@ -20,6 +20,9 @@ import (
 
 // Target is the page store that is filled from the backup: *chunk.Store.
 type Target interface {
+	merger
+	Progress(branch uint32) (chunk.Progress, bool)
+	Size(branch uint32, fork pg.RelFork, at pg.LSN) (blocks uint32, ok bool, err error)
 	ImportMetadata(ctx context.Context, branch uint32, parts ...io.Reader) (chunk.Progress, error)
 	Own(branch uint32, shards ...placement.Shard) (pg.LSN, error)
 	Import(branch uint32, shard placement.Shard, chunk *placement.Chunk) (*chunk.Import, error)

@@ -203,8 +203,8 @@ func (s *schedule) retention() (text string) {
 		if p, _ := s.opt.History.Progress(b); p.Horizon != 0 {
 			text += fmt.Sprintln(b, p.Horizon, p.Pins)
 		}
-		if history, ok := s.opt.History.(pruner); ok && history.Prunable(b) {
-			text += fmt.Sprintln("expired", collectedFor(history, b))
+		if s.opt.History.Prunable(b) {
+			text += fmt.Sprintln("expired", collectedFor(s.opt.History, b))
 		}
 	}
 	return text

@@ -19,6 +19,8 @@ import (
 
 // History is the page store that is backed up: *chunk.Store.
 type History interface {
+	merger
+	pruner
 	Branches() []uint32
 	Progress(branch uint32) (chunk.Progress, bool)
 	Durable(branch uint32) (chunk.Progress, bool)
@@ -30,8 +32,7 @@ type History interface {
 	ExportMetadata(ctx context.Context, branch uint32, from, to pg.LSN, w io.Writer) (chunk.Layer, error)
 }
 
-// merger is what a History needs besides for its layers to be merged in the object store. *chunk.Store has it. The layers of
-// any other History are exported from it again.
+// merger is what merging layers from the object store needs of a page store.
 type merger interface {
 	MergeLayers(ctx context.Context, layers []*chunk.LayerFile, spec chunk.MergeSpec, w io.Writer) (chunk.Layer, error)
 	Relations(ctx context.Context, branch uint32, at pg.LSN, from pg.RelFork, fn func(fork pg.RelFork, blocks uint32) error) error
