@@ -89,9 +89,7 @@ func TakeInventory(ctx context.Context, s store.Store, r Registry, branches []ui
 				return nil, err
 			}
 			inv.Needed[ref.Object] = true
-			for _, l := range m.all() {
-				inv.Needed[l.Object] = true
-			}
+			addObjects(inv.Needed, m.all())
 			if shard == placement.Metadata {
 				inv.Oldest[b] = max(inv.Oldest[b], m.Hi)
 			}
@@ -109,9 +107,7 @@ func TakeInventory(ctx context.Context, s store.Store, r Registry, branches []ui
 func (inv *Inventory) needNamed(list []NamedRoot) {
 	for _, n := range list {
 		inv.named = append(inv.named, n.asManifest())
-		for _, l := range n.Layers {
-			inv.Needed[l.Object] = true
-		}
+		addObjects(inv.Needed, n.Layers)
 	}
 }
 
@@ -158,9 +154,7 @@ func (inv *Inventory) needRoot(ctx context.Context, s store.Store) error {
 				return fmt.Errorf("manifest of shard %d of lineage %d in the newest root: %w", have.Shard, b.Branch, err)
 			}
 			inv.Rooted = append(inv.Rooted, m)
-			for _, l := range m.all() {
-				inv.Needed[l.Object] = true
-			}
+			addObjects(inv.Needed, m.all())
 		}
 	}
 	return nil

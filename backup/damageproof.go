@@ -146,5 +146,5 @@ func (s *Source) Damaged(ctx context.Context, branch uint32, shard placement.Sha
 		return true
 	}
 	m, err := s.manifest(ctx, shardKey{branch, shard})
-	return err == nil && slices.ContainsFunc(m.Layers, func(l Layer) bool { return s.Damage.Err(l) != nil })
+	return err == nil && slices.ContainsFunc(m.Layers, s.Damage.has)
 }

@@ -160,6 +160,18 @@ func ReadManifest(ctx context.Context, s store.Store, text string) (*Manifest, e
 	return &m, nil
 }
 
+// readManifestOf is ReadManifest, and checks that the manifest belongs to a shard.
+func readManifestOf(ctx context.Context, s store.Store, key shardKey, ref string) (*Manifest, error) {
+	m, err := ReadManifest(ctx, s, ref)
+	if err != nil {
+		return nil, err
+	}
+	if m.Branch != key.branch || m.Shard != key.shard {
+		return nil, &store.Error{Op: "get", Name: ref, Kind: store.ErrCorrupt, Err: fmt.Errorf("it is the manifest of shard %d of lineage %d", m.Shard, m.Branch)}
+	}
+	return m, nil
+}
+
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
 // sealJSON is a value as JSON and a line with its checksum.

@@ -130,12 +130,9 @@ func (s *Source) manifest(ctx context.Context, key shardKey) (*Manifest, error) 
 	if m != nil && ref == current.Ref {
 		return m, nil
 	}
-	m, err := ReadManifest(ctx, s.store, current.Ref)
+	m, err := readManifestOf(ctx, s.store, key, current.Ref)
 	if err != nil {
 		return nil, err
-	}
-	if m.Branch != key.branch || m.Shard != key.shard {
-		return nil, &store.Error{Op: "get", Name: current.Ref, Kind: store.ErrCorrupt, Err: fmt.Errorf("it is the manifest of shard %d of lineage %d", m.Shard, m.Branch)}
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()

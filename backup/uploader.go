@@ -3,7 +3,6 @@ package backup
 import (
 	"context"
 	"errors"
-	"fmt"
 	"io"
 	"log/slog"
 	"sync"
@@ -210,12 +209,9 @@ func (u *Uploader) manifest(ctx context.Context, key shardKey, ref string) (*Man
 	if u.refs[key] == ref && u.known[key] != nil {
 		return u.known[key], nil
 	}
-	m, err := ReadManifest(ctx, u.opt.Store, ref)
+	m, err := readManifestOf(ctx, u.opt.Store, key, ref)
 	if err != nil {
 		return nil, err
-	}
-	if m.Branch != key.branch || m.Shard != key.shard {
-		return nil, &store.Error{Op: "get", Name: ref, Kind: store.ErrCorrupt, Err: fmt.Errorf("it is the manifest of shard %d of lineage %d", m.Shard, m.Branch)}
 	}
 	u.known[key], u.refs[key] = m, ref
 	return m, nil

@@ -144,13 +144,10 @@ func (u *Uploader) nextRoot() (Root, bool) {
 	r.Shards, r.SegmentBlocks = u.opt.History.Shards(), u.opt.History.SegmentBlocks()
 	for _, b := range u.branches() {
 		br := BranchRoot{Branch: b}
-		for shard := range r.Shards {
-			if c := u.opt.Registry.Current(b, placement.Shard(shard)); c.Ref != "" {
-				br.Manifests = append(br.Manifests, ManifestRoot{placement.Shard(shard), c.Ref, c.LSN})
+		for _, shard := range append(allShards(r.Shards), placement.Metadata) {
+			if c := u.opt.Registry.Current(b, shard); c.Ref != "" {
+				br.Manifests = append(br.Manifests, ManifestRoot{shard, c.Ref, c.LSN})
 			}
-		}
-		if c := u.opt.Registry.Current(b, placement.Metadata); c.Ref != "" {
-			br.Manifests = append(br.Manifests, ManifestRoot{placement.Metadata, c.Ref, c.LSN})
 		}
 		if len(br.Manifests) > 0 {
 			r.Branches = append(r.Branches, br)

@@ -29,11 +29,8 @@ func (e *EndError) Error() string { return fmt.Sprintf("WAL ends at %s: %s", e.L
 
 // IsEnd reports whether err is the clean end of WAL.
 func IsEnd(err error) bool {
-	if err == nil { // the usual case, where errors.As's target need not be allocated
-		return false
-	}
-	var e *EndError
-	return errors.As(err, &e)
+	_, ok := errors.AsType[*EndError](err)
+	return ok
 }
 
 // invalidError is what the reader found wrong; whether that is the end or corruption is decided by Reader.judge.

@@ -1,6 +1,7 @@
 package wal
 
 import (
+	"cmp"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -93,10 +94,7 @@ func NewReader(src Source, opts ReaderOptions) (*Reader, error) {
 	if !opts.SegmentSize.Valid() {
 		return nil, fmt.Errorf("WAL segment size %d is not a power of 2 from 1 MB to 1 GB", opts.SegmentSize)
 	}
-	if opts.BufferSize == 0 {
-		opts.BufferSize = defaultReadBuffer
-	}
-	opts.BufferSize = max(opts.BufferSize, minReadBuffer)
+	opts.BufferSize = max(cmp.Or(opts.BufferSize, defaultReadBuffer), minReadBuffer)
 	r := &Reader{src: src, opts: opts, window: make([]byte, minReadBuffer)}
 	if opts.Major != 0 && opts.Major.PageMagic() == 0 {
 		return nil, fmt.Errorf("PostgreSQL %d is not supported: supported versions are %s", opts.Major, pg.MajorRange())

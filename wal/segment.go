@@ -2,6 +2,7 @@ package wal
 
 import (
 	"fmt"
+	"strconv"
 	"strings"
 
 	"everpage/wal/pg"
@@ -73,28 +74,13 @@ func ParseSegmentName(name string, size SegmentSize) (Segment, error) {
 	return g, nil
 }
 
-// IsSegmentName is IsXLogFileName: 24 upper-case hexadecimal digits.
-// IsSegmentName reports whether a file name has the form of a segment's.
+// IsSegmentName reports whether a file name has the form of a segment's: 24 upper-case hexadecimal digits (IsXLogFileName).
 func IsSegmentName(s string) bool { return len(s) == 24 && isHex(s) }
 
-func isHex(s string) bool {
-	for i := 0; i < len(s); i++ {
-		if c := s[i]; (c < '0' || c > '9') && (c < 'A' || c > 'F') {
-			return false
-		}
-	}
-	return true
-}
+func isHex(s string) bool { return strings.Trim(s, "0123456789ABCDEF") == "" }
 
-// hex8 reads hexadecimal digits that isHex has accepted.
+// hex8 reads eight hexadecimal digits that isHex has accepted.
 func hex8(s string) uint32 {
-	var v uint32
-	for i := 0; i < len(s); i++ {
-		d := s[i] - '0'
-		if d > 9 {
-			d = s[i] - 'A' + 10
-		}
-		v = v<<4 | uint32(d)
-	}
-	return v
+	v, _ := strconv.ParseUint(s, 16, 32)
+	return uint32(v)
 }

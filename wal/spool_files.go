@@ -231,11 +231,8 @@ func (s *Spool) Close() error {
 	defer s.syncing.Unlock()
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	var errs []error
-	for n, f := range s.files {
-		errs = append(errs, f.Close())
-		delete(s.files, n)
-	}
+	err := s.closeFiles()
+	clear(s.files)
 	s.tail = nil
-	return errors.Join(errs...)
+	return err
 }

@@ -392,7 +392,7 @@ func (a *Archiver) putOnce(ctx context.Context, name string, want head, body sto
 	if err := a.opt.Store.Put(ctx, name, body); !errors.Is(err, store.ErrExists) {
 		return err
 	}
-	h, err := a.readHead(ctx, name)
+	h, err := readHead(ctx, a.opt.Store, name)
 	if err != nil {
 		return err
 	}
@@ -402,8 +402,8 @@ func (a *Archiver) putOnce(ctx context.Context, name string, want head, body sto
 	return nil
 }
 
-func (a *Archiver) readHead(ctx context.Context, name string) (head, error) {
-	first, err := store.ReadAll(ctx, a.opt.Store, name, 0, headSize)
+func readHead(ctx context.Context, s store.Store, name string) (head, error) {
+	first, err := store.ReadAll(ctx, s, name, 0, headSize)
 	if err != nil {
 		return head{}, err
 	}

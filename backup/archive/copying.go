@@ -161,11 +161,7 @@ func (c *Comparison) originalChecksum(ctx context.Context, o object) (uint32, er
 // storedChecksum reads the checksum of an object's WAL from its head.
 func storedChecksum(ctx context.Context, s store.Store, name string) (crc uint32, err error) {
 	err = store.CheckObject(ctx, s, name, headSize, func() error {
-		b, err := store.ReadAll(ctx, s, name, 0, headSize)
-		if err != nil {
-			return err
-		}
-		h, err := decodeHead(name, b)
+		h, err := readHead(ctx, s, name)
 		crc = h.crc
 		return err
 	})

@@ -158,7 +158,7 @@ func (a *Archiver) delegate(ctx context.Context, helper string, start pg.LSN, pr
 // confirm checks that a helper's segment can be read here. The helper may have been given another object store.
 func (a *Archiver) confirm(ctx context.Context, start pg.LSN) error {
 	id := a.opt.ID
-	_, err := a.readHead(ctx, id.segmentName(a.opt.History.Timeline, id.SegmentSize.Number(start)))
+	_, err := readHead(ctx, a.opt.Store, id.segmentName(a.opt.History.Timeline, id.SegmentSize.Number(start)))
 	if err != nil {
 		return fmt.Errorf("the segment that it stored cannot be read here: %w", err)
 	}

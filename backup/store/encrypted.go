@@ -318,10 +318,7 @@ func (e *Encrypted) whole(ctx context.Context, name string) (io.ReadCloser, erro
 		return nil, errors.Join(err, r.Close())
 	}
 	if h.plain {
-		return struct {
-			io.Reader
-			io.Closer
-		}{io.MultiReader(bytes.NewReader(b), r), r}, nil
+		return readCloser{io.MultiReader(bytes.NewReader(b), r), r}, nil
 	}
 	return e.reader(name, r, h, 0, h.size, h.size)
 }
@@ -346,15 +343,9 @@ func (e *Encrypted) reader(name string, r io.ReadCloser, h head, offset, have, l
 	if err != nil {
 		return nil, errors.Join(wrap(err), r.Close())
 	}
-	body := struct {
-		io.Reader
-		io.Closer
-	}{&decrypted{r: plain, left: have}, r}
+	body := readCloser{&decrypted{r: plain, left: have}, r}
 	if length == 0 { // of an empty object, or of nothing behind its end
-		return struct {
-			io.Reader
-			io.Closer
-		}{bytes.NewReader(nil), r}, nil
+		return readCloser{bytes.NewReader(nil), r}, nil
 	}
 	return &exactly{ReadCloser: body, name: name, length: length, wrap: wrap}, nil
 }

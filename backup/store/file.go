@@ -11,6 +11,8 @@ import (
 	"sort"
 	"strings"
 	"syscall"
+
+	"everpage/wal/disk"
 )
 
 // File is a store in a directory, such as a mounted file system that several nodes share.
@@ -130,11 +132,7 @@ func (f *File) syncExisting(name string) error {
 // syncTo fsyncs a directory and those above it, up to root.
 func syncTo(dir, root string) error {
 	for {
-		d, err := os.Open(dir)
-		if err != nil {
-			return err
-		}
-		if err := errors.Join(d.Sync(), d.Close()); err != nil {
+		if err := disk.Sync(dir); err != nil {
 			return err
 		}
 		if dir == root || len(dir) <= len(root) {
@@ -183,10 +181,7 @@ func (f *File) get(ctx context.Context, name string, offset, length int64) (io.R
 	if _, err := r.Seek(offset, io.SeekStart); err != nil {
 		return nil, errors.Join(err, r.Close())
 	}
-	body := struct {
-		io.Reader
-		io.Closer
-	}{&contextReader{ctx: ctx, r: r}, r}
+	body := readCloser{&contextReader{ctx: ctx, r: r}, r}
 	return &exactly{ReadCloser: body, name: name, length: length, wrap: func(err error) error { return fileError("get", name, err) }}, nil
 }
 
@@ -270,10 +265,5 @@ func (f *File) List(ctx context.Context, prefix string, fn func(Info) error) err
 		return fileError("list", prefix, err)
 	}
 	sort.Slice(found, func(i, j int) bool { return found[i].Name < found[j].Name })
-	for _, i := range found {
-		if err := fn(i); err != nil {
-			return err
-		}
-	}
-	return nil
+	return each(found, fn)
 }

@@ -60,12 +60,7 @@ var errCut = errors.New("the transfer was interrupted")
 
 // passing tells whether it was the store that failed, for a reason that may pass. Denied access counts: keys are mended without us.
 func passing(err error) bool {
-	for _, kind := range []error{ErrUnavailable, ErrThrottled, ErrAuth, errCut} {
-		if errors.Is(err, kind) {
-			return true
-		}
-	}
-	return false
+	return isAny(err, ErrUnavailable, ErrThrottled, ErrAuth, errCut)
 }
 
 // Put implements Store.
@@ -183,10 +178,5 @@ func (p *Retrying) List(ctx context.Context, prefix string, fn func(Info) error)
 	}); err != nil {
 		return err
 	}
-	for _, i := range list {
-		if err := fn(i); err != nil {
-			return err
-		}
-	}
-	return nil
+	return each(list, fn)
 }

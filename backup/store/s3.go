@@ -1,6 +1,7 @@
 package store
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -63,21 +64,13 @@ func OpenS3(ctx context.Context, opt S3Options) (*S3, error) {
 	if opt.Bucket == "" {
 		return nil, errors.New("store: the bucket is missing: use the form s3://BUCKET/PREFIX")
 	}
-	if opt.PartSize == 0 {
-		opt.PartSize = 32 << 20
-	}
+	opt.PartSize = cmp.Or(opt.PartSize, 32<<20)
 	if opt.PartSize < minPart {
 		return nil, fmt.Errorf("store: invalid part size of %d bytes: S3 requires at least %d", opt.PartSize, minPart)
 	}
-	if opt.Attempts == 0 {
-		opt.Attempts = 5
-	}
-	if opt.Backoff == 0 {
-		opt.Backoff = 5 * time.Second
-	}
-	if opt.Stall == 0 {
-		opt.Stall = 60 * time.Second
-	}
+	opt.Attempts = cmp.Or(opt.Attempts, 5)
+	opt.Backoff = cmp.Or(opt.Backoff, 5*time.Second)
+	opt.Stall = cmp.Or(opt.Stall, 60*time.Second)
 	conn, err := connect(ctx, opt)
 	if err != nil {
 		return nil, err
@@ -211,10 +204,5 @@ func (s *S3) List(ctx context.Context, prefix string, fn func(Info) error) error
 		in.ContinuationToken = page.NextContinuationToken
 	}
 	slices.SortFunc(found, func(a, b Info) int { return strings.Compare(a.Name, b.Name) })
-	for _, i := range found {
-		if err := fn(i); err != nil {
-			return err
-		}
-	}
-	return nil
+	return each(found, fn)
 }

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/aws/aws-sdk-go-v2/aws"
+	"github.com/aws/aws-sdk-go-v2/aws/ratelimit"
 	"github.com/aws/aws-sdk-go-v2/aws/retry"
 	awshttp "github.com/aws/aws-sdk-go-v2/aws/transport/http"
 	"github.com/aws/aws-sdk-go-v2/config"
@@ -62,7 +63,7 @@ func loadConfig(ctx context.Context, opt S3Options) (aws.Config, error) {
 			return retry.NewStandard(func(o *retry.StandardOptions) {
 				o.MaxAttempts, o.MaxBackoff = opt.Attempts, opt.Backoff
 				// No quota of retries over all requests: a store that is down for a minute must not make the minute after fail too.
-				o.RateLimiter = unlimited{}
+				o.RateLimiter = ratelimit.None
 				o.Retryables = append(o.Retryables, retry.IsErrorRetryableFunc(interrupted))
 			})
 		}),
@@ -214,13 +215,6 @@ func (c *connection) corrected(ctx context.Context, old *s3.Client, err error) *
 	cfg.Region = region
 	return c.newClient(cfg)
 }
-
-type unlimited struct{}
-
-func (unlimited) GetToken(context.Context, uint) (func() error, error) {
-	return func() error { return nil }, nil
-}
-func (unlimited) AddTokens(uint) error { return nil }
 
 // bounds limit how long a silent service is waited for, not how long a large body takes.
 func bounds(t *http.Transport) {

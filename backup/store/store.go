@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"hash/crc32"
 	"io"
+	"slices"
 	"time"
 )
 
@@ -93,24 +94,17 @@ func (e *Error) Error() string {
 
 // Unwrap returns the kind and the cause.
 func (e *Error) Unwrap() []error {
-	var all []error
-	for _, err := range []error{e.Kind, e.Err} {
-		if err != nil {
-			all = append(all, err)
-		}
-	}
-	return all
+	return slices.DeleteFunc([]error{e.Kind, e.Err}, func(err error) bool { return err == nil })
 }
 
 // Temporary reports whether a retry may succeed. This includes denied access, because credentials can be fixed
 // externally.
 func Temporary(err error) bool {
-	for _, permanent := range []error{ErrNotExist, ErrExists, ErrCorrupt, ErrName} {
-		if errors.Is(err, permanent) {
-			return false
-		}
-	}
-	return true
+	return !isAny(err, ErrNotExist, ErrExists, ErrCorrupt, ErrName)
+}
+
+func isAny(err error, kinds ...error) bool {
+	return slices.ContainsFunc(kinds, func(kind error) bool { return errors.Is(err, kind) })
 }
 
 const maxName = 900 // a key of S3 has at most 1024 bytes, prefix included
@@ -206,3 +200,19 @@ func (e *exactly) Read(p []byte) (int, error) {
 
 // ObjectMissing lets the page service pass that cause on to its clients.
 func (e *Error) ObjectMissing() bool { return errors.Is(e, ErrNotExist) }
+
+// each calls the function of a List for the objects that were found, until it fails.
+func each(found []Info, fn func(Info) error) error {
+	for _, i := range found {
+		if err := fn(i); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// readCloser reads through a wrapper, and closes what that wraps.
+type readCloser struct {
+	io.Reader
+	io.Closer
+}

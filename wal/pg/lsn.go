@@ -34,16 +34,10 @@ func (l *LSN) UnmarshalJSON(b []byte) error {
 
 // ParseLSN reads X/Y in either case.
 func ParseLSN(s string) (LSN, error) {
-	hi, lo, ok := strings.Cut(s, "/")
-	if !ok || len(hi) == 0 || len(lo) == 0 || len(hi) > 8 || len(lo) > 8 {
-		return 0, fmt.Errorf("invalid LSN %q: use two hexadecimal numbers, such as 0/16B3740", s)
-	}
-	h, err := strconv.ParseUint(hi, 16, 32)
-	if err != nil {
-		return 0, fmt.Errorf("invalid LSN %q: use two hexadecimal numbers, such as 0/16B3740", s)
-	}
-	l, err := strconv.ParseUint(lo, 16, 32)
-	if err != nil {
+	hi, lo, _ := strings.Cut(s, "/")
+	h, hiErr := strconv.ParseUint(hi, 16, 32)
+	l, loErr := strconv.ParseUint(lo, 16, 32)
+	if hiErr != nil || loErr != nil || len(hi) > 8 || len(lo) > 8 {
 		return 0, fmt.Errorf("invalid LSN %q: use two hexadecimal numbers, such as 0/16B3740", s)
 	}
 	return LSN(h<<32 | l), nil

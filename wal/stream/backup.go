@@ -110,10 +110,7 @@ type backup struct {
 
 // backupCommand is BASE_BACKUP in a major's own syntax: 15 has a list in parentheses.
 func backupCommand(major pg.Major, o BackupOptions) string {
-	label := o.Label
-	if label == "" {
-		label = "everpage base backup"
-	}
+	label := cmp.Or(o.Label, "everpage base backup")
 	var opts []string
 	if major < 15 {
 		opts = append(opts, "LABEL "+quoteLiteral(label), "PROGRESS", "FAST", "NOWAIT", "MANIFEST 'yes'", "MANIFEST_CHECKSUMS 'CRC32C'")
@@ -335,10 +332,7 @@ func (b *backup) finish() error {
 	}
 	rows, msg, err := b.w.result(2)
 	if err != nil {
-		if sqlState(err) == "XX001" {
-			return fmt.Errorf("%w; the primary has corrupt pages (see its log): repair them, or import without checksum verification", err)
-		}
-		return err
+		return explainCorruption(err)
 	}
 	if msg != nil {
 		return fmt.Errorf("%w %T before the end position", errProtocol, msg)
@@ -354,10 +348,7 @@ func (b *backup) finish() error {
 		// The command's own end; damaged pages are reported only here.
 		msg, err := b.w.receive()
 		if err != nil {
-			if sqlState(err) == "XX001" {
-				return fmt.Errorf("%w; the primary has corrupt pages (see its log): repair them, or import without checksum verification", err)
-			}
-			return err
+			return explainCorruption(err)
 		}
 		switch msg := msg.(type) {
 		case *pgproto3.ReadyForQuery:
@@ -369,6 +360,14 @@ func (b *backup) finish() error {
 			return fmt.Errorf("%w %T at the end", errProtocol, msg)
 		}
 	}
+}
+
+// explainCorruption adds the remedy to the server's report of checksum failures.
+func explainCorruption(err error) error {
+	if sqlState(err) == "XX001" {
+		return fmt.Errorf("%w; the primary has corrupt pages (see its log): repair them, or import without checksum verification", err)
+	}
+	return err
 }
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)

@@ -61,11 +61,8 @@ func Passing(err error) bool {
 			return true
 		}
 	}
-	switch code := sqlState(err); {
-	case strings.HasPrefix(code, "57"), strings.HasPrefix(code, "08") && code != codeProtocolViolation: // operator intervention, connection exception
-		return true
-	}
-	return false
+	code := sqlState(err)
+	return strings.HasPrefix(code, "57") || strings.HasPrefix(code, "08") && code != codeProtocolViolation // operator intervention, connection exception
 }
 
 // ConnectError describes a failed connection attempt and its remedy.

@@ -34,8 +34,9 @@ type Server struct {
 	IdleSlotTimeout     string `json:"idle_replication_slot_timeout,omitempty"` // 18 and later
 }
 
-// identity reads what every connection checks: IDENTIFY_SYSTEM, segment size, recovery and wal_level.
-func identity(ctx context.Context, c *Conn) (Server, error) {
+// IdentifySystem reads what every connection checks: IDENTIFY_SYSTEM, segment size, recovery and wal_level. Identify adds
+// the settings that only attaching needs.
+func IdentifySystem(ctx context.Context, c *Conn) (Server, error) {
 	ctx, cancel := withCommandTimeout(ctx)
 	defer cancel()
 	s := Server{Major: c.major, Version: c.pgc.ParameterStatus("server_version")}
@@ -53,9 +54,6 @@ func identity(ctx context.Context, c *Conn) (Server, error) {
 	s.Timeline, s.Position = pg.TimelineID(id.Timeline), pg.LSN(id.XLogPos)
 	return s, s.readBasics(ctx, c)
 }
-
-// IdentifySystem is like Identify without the settings that only attaching needs.
-func IdentifySystem(ctx context.Context, c *Conn) (Server, error) { return identity(ctx, c) }
 
 // readBasics reads segment size, recovery and wal_level, over either kind of connection.
 func (s *Server) readBasics(ctx context.Context, c *Conn) error {
@@ -75,7 +73,7 @@ func (s *Server) readBasics(ctx context.Context, c *Conn) error {
 // Identify returns a server's identity and relevant settings. It needs a replication connection, and fails for a server
 // built with nonstandard block sizes.
 func Identify(ctx context.Context, c *Conn) (Server, error) {
-	s, err := identity(ctx, c)
+	s, err := IdentifySystem(ctx, c)
 	if err != nil {
 		return s, err
 	}

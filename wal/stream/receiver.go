@@ -222,7 +222,7 @@ func (r *Receiver) connect(ctx context.Context, pos Position) (*session, error) 
 		return nil, err
 	}
 	defer c.Close()
-	server, err := identity(setup, c)
+	server, err := IdentifySystem(setup, c)
 	if err != nil {
 		return nil, err
 	}

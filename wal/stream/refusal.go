@@ -3,6 +3,7 @@ package stream
 import (
 	"errors"
 	"fmt"
+	"slices"
 
 	"github.com/jackc/pgx/v5/pgconn"
 
@@ -31,17 +32,9 @@ var refusals = []error{ErrSystem, ErrMajor, ErrSegment, ErrTimeline, ErrBehind, 
 // Refused reports whether an error is permanent: another cluster, diverged WAL, a gap, or WAL that a sink found invalid
 // or different from what it holds.
 func Refused(err error) bool {
-	var corrupt *wal.CorruptError
-	var diverged *wal.DivergedError
-	if errors.As(err, &corrupt) || errors.As(err, &diverged) {
-		return true
-	}
-	for _, r := range refusals {
-		if errors.Is(err, r) {
-			return true
-		}
-	}
-	return false
+	_, corrupt := errors.AsType[*wal.CorruptError](err)
+	_, diverged := errors.AsType[*wal.DivergedError](err)
+	return corrupt || diverged || slices.ContainsFunc(refusals, func(r error) bool { return errors.Is(err, r) })
 }
 
 // EndOfTimeline ends a Run when the primary has switched to another timeline, as after a promotion. All WAL of Timeline

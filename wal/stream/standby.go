@@ -95,7 +95,7 @@ func (via Connector) StandbyBackupEnd(ctx context.Context, conninfo, application
 		return 0, err
 	}
 	defer c.Close()
-	now, err := identity(ctx, c)
+	now, err := IdentifySystem(ctx, c)
 	switch {
 	case err != nil:
 		return 0, err

@@ -66,7 +66,7 @@ func ReadWALEnd(ctx context.Context, c *Conn, want ServerIdentity) (p WALEnd, er
 }
 
 func readFlushed(ctx context.Context, c *Conn, want ServerIdentity) (WALEnd, error) {
-	s, err := identity(ctx, c)
+	s, err := IdentifySystem(ctx, c)
 	if err != nil {
 		return WALEnd{}, err
 	}

@@ -51,10 +51,6 @@ const sendTimeout = 30 * time.Second
 // query sends a command.
 func (w *wire) query(command string) error {
 	w.fe.SendQuery(&pgproto3.Query{String: command})
-	return w.flush()
-}
-
-func (w *wire) flush() error {
 	if err := w.net.SetWriteDeadline(time.Now().Add(sendTimeout)); err != nil {
 		return w.fail(err)
 	}

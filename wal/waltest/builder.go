@@ -3,6 +3,7 @@
 package waltest
 
 import (
+	"cmp"
 	"encoding/binary"
 	"fmt"
 	"os"
@@ -35,21 +36,11 @@ type Builder struct {
 
 // New starts a run of WAL.
 func New(opts Options) *Builder {
-	if opts.Major == 0 {
-		opts.Major = 15
-	}
-	if opts.Timeline == 0 {
-		opts.Timeline = 1
-	}
-	if opts.SystemID == 0 {
-		opts.SystemID = 7_000_000_000_000_000_001
-	}
-	if opts.SegmentSize == 0 {
-		opts.SegmentSize = wal.MinSegmentSize
-	}
-	if opts.Segment == 0 {
-		opts.Segment = 1
-	}
+	opts.Major = cmp.Or(opts.Major, 15)
+	opts.Timeline = cmp.Or(opts.Timeline, 1)
+	opts.SystemID = cmp.Or(opts.SystemID, 7_000_000_000_000_000_001)
+	opts.SegmentSize = cmp.Or(opts.SegmentSize, wal.MinSegmentSize)
+	opts.Segment = cmp.Or(opts.Segment, 1)
 	return &Builder{opts: opts, base: opts.SegmentSize.Start(opts.Segment), prev: opts.Prev}
 }
 
