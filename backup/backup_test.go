@@ -9,8 +9,8 @@ import (
 	"log/slog"
 	"maps"
 	"math/rand/v2"
-	"path/filepath"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -74,6 +74,29 @@ func newWorld(t *testing.T, seed uint64) *world {
 	return w
 }
 
+// newChunkWorld is a world of one relation, which is one chunk of so many blocks.
+func newChunkWorld(t *testing.T, seed uint64, blocks uint32) *world {
+	w := newWorld(t, seed)
+	fork := w.keys[0].RelFork
+	w.s, w.keys = openStoreOf(t, blocks), nil
+	for block := range pg.BlockNumber(blocks) {
+		w.keys = append(w.keys, pg.PageKey{RelFork: fork, Block: block})
+	}
+	return w
+}
+
+// progressAt is the progress of a world whose history ends at an LSN.
+func progressAt(end pg.LSN) chunk.Progress {
+	return chunk.Progress{Start: firstLSN, Consistent: firstLSN + 808, Readable: end, Resume: end, Timeline: 1}
+}
+
+// collectPages frees all that has expired in the page store.
+func (w *world) collectPages() {
+	w.t.Helper()
+	_, err := w.s.Collect(w.t.Context(), testBranch, chunk.CollectOptions{BytesPerSecond: 1 << 40, Worth: 1e-9})
+	w.must(err)
+}
+
 func (w *world) grow(records int) {
 	w.t.Helper()
 	wr, err := w.s.Writer(testBranch)
@@ -114,7 +137,7 @@ func (w *world) grow(records int) {
 			w.t.Fatal(err)
 		}
 	}
-	if err := wr.Commit(chunk.Progress{Start: firstLSN, Consistent: firstLSN + 808, Readable: max(w.lsn, firstLSN+808), Resume: max(w.lsn, firstLSN+808), Timeline: 1}); err != nil {
+	if err := wr.Commit(progressAt(max(w.lsn, firstLSN+808))); err != nil {
 		w.t.Fatal(err)
 	}
 	w.lsn = max(w.lsn, firstLSN+808)
@@ -124,10 +147,7 @@ func (w *world) grow(records int) {
 // uploader is one over a store, with a registry of its own in a file that the next one opens again.
 func (w *world) uploader(s store.Store, dir string) (*Uploader, *Local) {
 	w.t.Helper()
-	r, err := OpenLocal(filepath.Join(dir, "backup.json"), testShards)
-	if err != nil {
-		w.t.Fatal(err)
-	}
+	r := openLocal(w.t, dir)
 	return New(Options{
 		Store: s, Registry: r, History: w.s, Dir: dir, Every: time.Second, Bytes: 1 << 20, Archived: func(uint32) pg.LSN { return ^pg.LSN(0) }, Hurry: func() {},
 		Root: func() (Root, bool) {
@@ -212,9 +232,7 @@ func (w *world) compareScan(s *chunk.Store, at pg.LSN) {
 // uploaded uploads all, and opens a new store that has the metadata of that.
 func (w *world) uploaded(u *Uploader, objects store.Store) *chunk.Store {
 	w.t.Helper()
-	if err := u.upload(w.t.Context()); err != nil {
-		w.t.Fatal(err)
-	}
+	w.must(u.upload(w.t.Context()))
 	root, err := ReadRoot(w.t.Context(), objects)
 	if err != nil {
 		w.t.Fatal(err)
@@ -234,13 +252,7 @@ func (w *world) recover(objects store.Store) pg.LSN {
 	if err != nil {
 		w.t.Fatal(err)
 	}
-	r, err := OpenLocal(filepath.Join(w.t.TempDir(), "backup.json"), testShards)
-	if err != nil {
-		w.t.Fatal(err)
-	}
-	if err := r.Restore(root); err != nil {
-		w.t.Fatal(err)
-	}
+	r := restoredLocal(w.t, root)
 	s := openStore(w.t)
 	progress, err := RestoreMetadata(ctx, objects, s, root)
 	if errors.Is(err, ErrNoRoot) {
@@ -277,9 +289,7 @@ func TestBackupAndRecovery(t *testing.T) {
 	for i := range 30 { // far enough for layers to be made one, and for bases to be made anew
 		u, r := w.uploader(counted, dir)
 		u.policy.maxLayers, u.policy.imageSaves, u.policy.imageShare = 12, 0, 1
-		if err := u.upload(t.Context()); err != nil {
-			t.Fatal(err)
-		}
+		w.must(u.upload(t.Context()))
 		if hi := r.Current(testBranch, placement.Metadata).LSN; hi != w.lsn {
 			t.Fatalf("round %d: uploaded up to %s, not to %s", i, hi, w.lsn)
 		}
@@ -289,9 +299,7 @@ func TestBackupAndRecovery(t *testing.T) {
 			}
 		}
 		before := counted.Usage().Puts
-		if err := u.upload(t.Context()); err != nil {
-			t.Fatal(err)
-		}
+		w.must(u.upload(t.Context()))
 		if n := counted.Usage().Puts - before; n != 0 {
 			t.Errorf("round %d: %d puts where nothing is new", i, n)
 		}
@@ -300,9 +308,7 @@ func TestBackupAndRecovery(t *testing.T) {
 			if err := w.s.SetHorizon(testBranch, low, nil); err != nil {
 				t.Fatal(err)
 			}
-			if _, err := w.s.Collect(t.Context(), testBranch, chunk.CollectOptions{Worth: 1e-9, BytesPerSecond: 1 << 40}); err != nil {
-				t.Fatal(err)
-			}
+			w.collectPages()
 		}
 		w.grow(200)
 	}
@@ -321,10 +327,7 @@ func TestBackupAndRecovery(t *testing.T) {
 
 func collector(t *testing.T, objects store.Store, dir string) *Collector {
 	t.Helper()
-	r, err := OpenLocal(filepath.Join(dir, "backup.json"), testShards)
-	if err != nil {
-		t.Fatal(err)
-	}
+	r := openLocal(t, dir)
 	return &Collector{
 		Store: objects, Registry: r, Branches: func() []uint32 { return []uint32{testBranch} }, Shards: testShards, Grace: -time.Hour,
 	}
@@ -367,17 +370,21 @@ func testUploadFaults(t *testing.T, faults map[string]storetest.Fault) {
 	}
 }
 
+// failingAt returns a store that has a fault at one of its calls, and sets reached then.
+func failingAt(objects store.Store, at int, fault storetest.Fault, reached *bool) store.Store {
+	var calls atomic.Int64 // several layers are asked at once
+	return &storetest.Faulty{Store: objects, Decide: func(string, string) storetest.Fault {
+		if int(calls.Add(1))-1 != at {
+			return storetest.Fault{}
+		}
+		*reached = true
+		return fault
+	}}
+}
+
 func uploadFault(t *testing.T, fault storetest.Fault, at int) (reached bool) {
 	w, objects, dir := newWorld(t, 1), storetest.NewMemory(), t.TempDir()
-	calls := 0
-	faulty := &storetest.Faulty{Store: objects, Decide: func(string, string) storetest.Fault {
-		calls++
-		if calls-1 == at {
-			reached = true
-			return fault
-		}
-		return storetest.Fault{}
-	}}
+	faulty := failingAt(objects, at, fault, &reached)
 	var promised pg.LSN
 	w.grow(60)
 	for range 3 {
@@ -415,9 +422,7 @@ func TestDamageIsFound(t *testing.T) {
 	w, objects, dir := newWorld(t, 3), storetest.NewMemory(), t.TempDir()
 	w.grow(60)
 	u, _ := w.uploader(objects, dir)
-	if err := u.upload(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	w.must(u.upload(t.Context()))
 	for _, kind := range []string{layersDir, manifestsDir} {
 		var names []string
 		if err := objects.List(t.Context(), kind, func(i store.Info) error {
@@ -461,9 +466,7 @@ func TestOldOwnerChangesNothing(t *testing.T) {
 	w, objects, dir := newWorld(t, 4), storetest.NewMemory(), t.TempDir()
 	w.grow(60)
 	u, _ := w.uploader(objects, dir)
-	if err := u.upload(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	w.must(u.upload(t.Context()))
 	hi := w.lsn
 	c := collector(t, objects, dir)
 	old := &deposed{Local: c.Registry.(*Local), leads: true}

@@ -154,29 +154,10 @@ func TestNowIsMadeAgain(t *testing.T) {
 	}
 }
 
-// elsewhere is a store whose clock is off.
-type elsewhere struct {
-	store.Store
-	off time.Duration
-}
-
-func (e elsewhere) Stat(ctx context.Context, name string) (store.Info, error) {
-	i, err := e.Store.Stat(ctx, name)
-	i.Modified = i.Modified.Add(e.off)
-	return i, err
-}
-
-func (e elsewhere) List(ctx context.Context, prefix string, fn func(store.Info) error) error {
-	return e.Store.List(ctx, prefix, func(i store.Info) error {
-		i.Modified = i.Modified.Add(e.off)
-		return fn(i)
-	})
-}
-
 // TestCollectByTheStoresClock: what is old is so by the store's clock, however far ours is off.
 func TestCollectByTheStoresClock(t *testing.T) {
 	for _, off := range []time.Duration{-5 * time.Hour, 5 * time.Hour} {
-		w, objects, dir := newWorld(t, 2), elsewhere{storetest.NewMemory(), off}, t.TempDir()
+		w, objects, dir := newWorld(t, 2), &jumping{Store: storetest.NewMemory(), off: off}, t.TempDir()
 		u, r := w.uploader(objects, dir)
 		c := collector(t, objects, dir)
 		c.Registry, c.HoldRoots = r, u.HoldRoots
@@ -185,9 +166,7 @@ func TestCollectByTheStoresClock(t *testing.T) {
 		}
 		for _, c.Grace = range []time.Duration{time.Hour, 0} {
 			w.grow(60)
-			if err := u.upload(t.Context()); err != nil {
-				t.Fatal(err)
-			}
+			w.must(u.upload(t.Context()))
 			removed, err := c.Collect(t.Context(), false)
 			gone := slices.ContainsFunc(removed, func(i store.Info) bool { return i.Name == orphanedLayer })
 			if err != nil || gone != (c.Grace == 0) {
@@ -224,9 +203,7 @@ func TestRootsOfOldLeaders(t *testing.T) {
 	a.opt.Registry, b.opt.Registry = first, &led{Local: r, leads: true, term: 2}
 	for _, u := range []*Uploader{a, b} {
 		w.grow(20)
-		if err := u.upload(t.Context()); err != nil {
-			t.Fatal(err)
-		}
+		w.must(u.upload(t.Context()))
 		newest(w.lsn)
 	}
 	// The first one has not heard yet that it does not lead any more, with what was current in its time.

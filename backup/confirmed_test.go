@@ -249,7 +249,7 @@ func TestLostPageStaysLostUntilItsNextImage(t *testing.T) {
 				x.must(w.Delta(key, at, chunk.Origin{}, chunk.BaseRequired, []byte{50, 0, byte(at)}))
 			}
 		}
-		x.must(w.Commit(chunk.Progress{Start: firstLSN, Consistent: firstLSN + 808, Readable: at, Resume: at, Timeline: 1}))
+		x.must(w.Commit(progressAt(at)))
 		w.Close()
 		x.must(s.Flush())
 		x.lsn = at

@@ -24,18 +24,8 @@ func withOrphan(t *testing.T) *aging {
 	return a
 }
 
-// changingRegistry lets a test change who leads.
-type changingRegistry struct {
-	*Local
-	leads bool
-	term  uint64
-}
-
-func (r *changingRegistry) Leads() bool  { return r.leads }
-func (r *changingRegistry) Term() uint64 { return r.term }
-
 func TestGarbageIsCheckedAgainBeforeItsDeletion(t *testing.T) {
-	reuse := func(r *changingRegistry) {
+	reuse := func(r *led) {
 		current := r.m[localKey(testBranch, 0)]
 		ref, err := ParseRef(current.Ref)
 		if err != nil {
@@ -45,16 +35,16 @@ func TestGarbageIsCheckedAgainBeforeItsDeletion(t *testing.T) {
 		r.m[localKey(testBranch, 0)] = current
 	}
 	for name, c := range map[string]struct {
-		change func(*changingRegistry)
+		change func(*led)
 		want   error
 	}{
-		"nothing has changed":         {func(*changingRegistry) {}, nil},
-		"another node leads":          {func(r *changingRegistry) { r.leads = false }, ErrNotLeader},
-		"another node led in between": {func(r *changingRegistry) { r.term += 2 }, ErrNotLeader},
+		"nothing has changed":         {func(*led) {}, nil},
+		"another node leads":          {func(r *led) { r.leads = false }, ErrNotLeader},
+		"another node led in between": {func(r *led) { r.term += 2 }, ErrNotLeader},
 		"the orphan is in use":        {reuse, ErrConflict},
 	} {
 		a := withOrphan(t)
-		r := &changingRegistry{Local: a.registry, leads: true}
+		r := &led{Local: a.registry, leads: true}
 		a.gc.Registry = r
 		a.gc.HoldRoots = func(context.Context) (release func(), err error) { return func() { c.change(r) }, nil }
 		_, err := a.gc.Collect(t.Context(), false)

@@ -56,15 +56,8 @@ func TestEvictedStoreIsBackedUp(t *testing.T) {
 		if round%8 == 7 { // both begin later
 			h := all.lsns[len(all.lsns)-1-rng.IntN(6)]
 			for _, w := range []*world{all, some} {
-				if err := w.s.Flush(); err != nil {
-					t.Fatal(err)
-				}
-				if err := w.s.SetHorizon(testBranch, h, nil); err != nil {
-					t.Fatal(err)
-				}
-				if _, err := w.s.Collect(ctx, testBranch, chunk.CollectOptions{BytesPerSecond: 1 << 40, Worth: 1e-9}); err != nil {
-					t.Fatal(err)
-				}
+				w.expire(h)
+				w.collectPages()
 			}
 			all.compare(some.s, all.lsn)
 		}

@@ -100,19 +100,19 @@ func TestOlderImageLayers(t *testing.T) {
 	u.policy.maxLayers, u.policy.imageSaves, u.policy.imageSpacing = minMerged+1, 1, 1
 	w.grow(len(w.keys))
 	for range uploads {
-		w.check(u.upload(t.Context()))
-		w.check(w.rewrite(w.keys[1:]))
+		w.must(u.upload(t.Context()))
+		w.must(w.rewrite(w.keys[1:]))
 		w.lsns = append(w.lsns, w.lsn-pg.BlockSize, w.lsn)
 	}
 	verify := func() *Manifest {
 		t.Helper()
 		s, src := w.uploaded(u, objects), NewSource(objects, registry)
 		_, err := collector(t, objects, dir).Collect(t.Context(), false)
-		w.check(err)
+		w.must(err)
 		s.SetSource(src)
 		w.compare(s, w.lsn)
 		m, err := src.manifest(t.Context(), shardKey{testBranch, w.s.Shard(w.keys[0])})
-		w.check(err)
+		w.must(err)
 		return m
 	}
 	m := verify()
@@ -127,10 +127,10 @@ func TestOlderImageLayers(t *testing.T) {
 	}
 
 	lost := m.OlderImages[0]
-	w.check(objects.Delete(t.Context(), lost.Object))
+	w.must(objects.Delete(t.Context(), lost.Object))
 	verify()
 
-	w.must(w.s.Flush(), w.s.SetHorizon(testBranch, lost.Hi+1, nil))
+	w.expire(lost.Hi + 1)
 	after := verify()
 	if !slices.Equal(after.OlderImages, m.OlderImages[1:]) {
 		t.Errorf("with the horizon after the first of %v, the older image layers are %v", m.OlderImages, after.OlderImages)
@@ -146,30 +146,30 @@ func TestFillSkipsOldLayers(t *testing.T) {
 	u.policy.imageSaves, u.policy.imageSpacing, u.policy.imageShare = 1, 1, 1
 	w.grow(len(w.keys))
 	for range 12 {
-		w.check(w.rewrite(w.keys))
-		w.check(u.upload(t.Context()))
+		w.must(w.rewrite(w.keys))
+		w.must(u.upload(t.Context()))
 	}
 	pages := func() []byte {
 		dst := make([]byte, len(w.keys)*pg.BlockSize)
-		w.check(w.s.Pages(t.Context(), testBranch, w.keys[0].RelFork, 0, w.lsn, dst))
+		w.must(w.s.Pages(t.Context(), testBranch, w.keys[0].RelFork, 0, w.lsn, dst))
 		return dst
 	}
 	want, k := pages(), placement.ChunkOf(w.keys[0], worldBlocks)
 	f := &ShardRestorer{Source: NewSource(objects, registry), Store: objects, Target: w.s, Log: slog.New(slog.DiscardHandler),
 		Start: func(uint32, bool) pg.LSN { return w.lsn }}
 	m, err := f.Source.manifest(t.Context(), shardKey{testBranch, w.s.Shard(w.keys[0])})
-	w.check(err)
+	w.must(err)
 	if len(m.OlderImages) == 0 {
 		t.Fatal("no older image layer was retained")
 	}
 	for _, lost := range []Layer{m.Layers[0], *m.Image} {
-		w.check(objects.Delete(t.Context(), lost.Object))
+		w.must(objects.Delete(t.Context(), lost.Object))
 		f.Source = NewSource(objects, registry)
-		w.check(w.s.Evict(t.Context(), testBranch, chunk.Eviction{Chunk: k, UpTo: w.lsn}))
+		w.must(w.s.Evict(t.Context(), testBranch, chunk.Eviction{Chunk: k, UpTo: w.lsn}))
 		if n, err := f.ChunkBytes(t.Context(), testBranch, k); err != nil || n == 0 || n > int64(len(want)) {
 			t.Errorf("without %s: estimated %d bytes, %v", lost.Object, n, err)
 		}
-		if w.check(f.Chunk(t.Context(), testBranch, k)); !bytes.Equal(pages(), want) {
+		if w.must(f.Chunk(t.Context(), testBranch, k)); !bytes.Equal(pages(), want) {
 			t.Errorf("without %s: the pages differ", lost.Object)
 		}
 	}

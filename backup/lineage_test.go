@@ -5,7 +5,6 @@ import (
 	"errors"
 	"testing"
 
-	"everpage/chunk"
 	"everpage/cluster/placement"
 	"everpage/deploy/test/randtest"
 	"everpage/deploy/test/storetest"
@@ -19,9 +18,7 @@ func TestLeaderWithoutABranch(t *testing.T) {
 	w, objects, dir := newWorld(t, randtest.Seed(t)), storetest.NewMemory(), t.TempDir()
 	w.grow(300)
 	u, r := w.uploader(objects, dir)
-	if err := u.upload(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	w.must(u.upload(t.Context()))
 	known := func() []uint32 { return []uint32{testBranch} }
 	opt := u.opt
 	opt.History, opt.Known = openStore(t), known
@@ -60,9 +57,7 @@ func TestWALOfABranchThatIsNotWholeStays(t *testing.T) {
 			Lines:          []BranchRecord{{Branch: testBranch, Timeline: 1}, {Branch: 2, Parent: testBranch, Fork: fork, Timeline: 2}},
 		}, true
 	}
-	if err := u.upload(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	w.must(u.upload(t.Context()))
 	inv, err := TakeInventory(t.Context(), objects, r, []uint32{testBranch, 2}, testShards)
 	if err != nil {
 		t.Fatal(err)
@@ -84,19 +79,14 @@ func TestCopiedDatabaseOutOfTheStore(t *testing.T) {
 	if err := wr.CopyDatabase(redo.DatabaseDir{Spc: pg.DefaultTablespace, DB: 5}, redo.DatabaseDir{Spc: pg.DefaultTablespace, DB: 6}, w.lsn); err != nil {
 		t.Fatal(err)
 	}
-	if err := wr.Commit(chunk.Progress{Start: firstLSN, Consistent: firstLSN + 808, Readable: w.lsn, Resume: w.lsn, Timeline: 1}); err != nil {
+	if err := wr.Commit(progressAt(w.lsn)); err != nil {
 		t.Fatal(err)
 	}
 	wr.Close()
 	w.grow(400)
 	horizon := w.lsn
 	w.grow(50)
-	if err := w.s.Flush(); err != nil {
-		t.Fatal(err)
-	}
-	if err := w.s.SetHorizon(testBranch, horizon, nil); err != nil {
-		t.Fatal(err)
-	}
+	w.expire(horizon)
 	u, r := w.uploader(objects, dir)
 	s, src := w.uploaded(u, objects), NewSource(objects, r)
 	src.Kept = s.Kept
@@ -123,9 +113,7 @@ func TestLayersOfABranchThatEndedGo(t *testing.T) {
 	u, r := w.uploader(objects, dir)
 	plain := u.opt.Root
 	for range 6 {
-		if err := u.upload(t.Context()); err != nil {
-			t.Fatal(err)
-		}
+		w.must(u.upload(t.Context()))
 		w.grow(300)
 	}
 	if err := errors.Join(u.upload(t.Context()), w.s.Flush(), w.s.SetHorizon(testBranch, w.lsn, nil), w.s.Flush()); err != nil {
@@ -138,9 +126,7 @@ func TestLayersOfABranchThatEndedGo(t *testing.T) {
 	}
 	var refs [2]string
 	for i := range refs {
-		if err := u.upload(t.Context()); err != nil {
-			t.Fatal(err)
-		}
+		w.must(u.upload(t.Context()))
 		for shard := range placement.Shard(testShards) {
 			m, err := ReadManifest(t.Context(), objects, r.Current(testBranch, shard).Ref)
 			if err != nil {

@@ -14,28 +14,21 @@ import (
 // layer of one table costs two.
 func TestRequestsForAPage(t *testing.T) {
 	const blocks, uploads, samples = 2000, 8, 40
-	w, objects := newWorld(t, randtest.Seed(t)), storetest.NewMemory()
-	fork := w.keys[0].RelFork
-	w.s, w.keys = openStoreOf(t, blocks), nil
-	for block := range pg.BlockNumber(blocks) {
-		w.keys = append(w.keys, pg.PageKey{RelFork: fork, Block: block})
-	}
+	w, objects := newChunkWorld(t, randtest.Seed(t), blocks), storetest.NewMemory()
 	u, registry := w.uploader(objects, t.TempDir())
 	w.grow(blocks)
 	for range uploads {
-		if err := u.upload(t.Context()); err != nil {
-			t.Fatal(err)
-		}
-		w.check(w.rewrite(w.sample(blocks / 10)))
+		w.must(u.upload(t.Context()))
+		w.must(w.rewrite(w.sample(blocks / 10)))
 	}
-	w.check(u.upload(t.Context()))
+	w.must(u.upload(t.Context()))
 
 	at, requests := w.lsn-1, 0 // below any image layer
 	for range samples {
 		c := &counted{Store: objects}
 		src, key := NewSource(c, registry), w.keys[w.rng.IntN(blocks)]
 		m, err := src.manifest(t.Context(), shardKey{testBranch, w.s.Shard(key)})
-		w.check(err)
+		w.must(err)
 		layers := m.path(at, true)
 		if len(layers) <= uploads/2 || slices.ContainsFunc(layers, func(l Layer) bool { return l.Length <= wholeLayer }) {
 			t.Fatalf("the layers are too few or too small for this test: %v", layers)
@@ -43,18 +36,18 @@ func TestRequestsForAPage(t *testing.T) {
 		for _, l := range layers {
 			before := c.requests
 			f, err := src.open(m, l)
-			w.check(err)
-			w.check(f.Prepare(t.Context(), key))
+			w.must(err)
+			w.must(f.Prepare(t.Context(), key))
 			if n := c.requests - before; l.Delta && n != 2 {
 				t.Errorf("opening a layer of %d bytes took %d requests, want 2", l.Length, n)
 			}
 		}
 		before := c.requests + 1 // the manifest of the metadata is still to be read
 		got, err := src.Versions(t.Context(), testBranch, key, at)
-		w.check(err)
+		w.must(err)
 		requests += c.requests - before
 		want, err := w.s.Versions(t.Context(), testBranch, key, at)
-		w.check(err)
+		w.must(err)
 		if len(got) != 1 || got[0].LSN != want[0].LSN {
 			t.Fatalf("%s has %d versions, want only the image at %s", key, len(got), want[0].LSN)
 		}
@@ -69,19 +62,14 @@ func TestRequestsForAPage(t *testing.T) {
 // has not changed costs more: two requests for each layer, to open it.
 func TestRequestsDoNotGrowWithHistory(t *testing.T) {
 	const blocks, short, long = 2 * scanPages, 2, 20
-	w, objects := newWorld(t, 1), storetest.NewMemory()
-	fork := w.keys[0].RelFork
-	w.s, w.keys = openStoreOf(t, blocks), nil
-	for block := range pg.BlockNumber(blocks) {
-		w.keys = append(w.keys, pg.PageKey{RelFork: fork, Block: block})
-	}
+	w, objects := newChunkWorld(t, 1, blocks), storetest.NewMemory()
 	u, registry := w.uploader(objects, t.TempDir())
 	w.grow(blocks)
 	hot, cold := slices.Delete(slices.Clone(w.keys[scanPages:]), 50, 51), w.keys[scanPages+50]
 	var ends []pg.LSN
 	for range long + 2 {
-		w.check(w.rewrite(hot))
-		w.check(u.upload(t.Context()))
+		w.must(w.rewrite(hot))
+		w.must(u.upload(t.Context()))
 		ends = append(ends, w.lsn)
 	}
 	for _, read := range []struct {
@@ -91,7 +79,7 @@ func TestRequestsDoNotGrowWithHistory(t *testing.T) {
 		cost := func(layers int) *counted {
 			c := &counted{Store: objects}
 			_, err := NewSource(c, registry).tryTwice(t.Context(), testBranch, read.first, read.pages, ends[layers], false)
-			w.check(err)
+			w.must(err)
 			return c
 		}
 		a, b, opening := cost(short), cost(long), read.perLayer*(long-short)+2
@@ -99,13 +87,6 @@ func TestRequestsDoNotGrowWithHistory(t *testing.T) {
 		if b.requests > a.requests*4/3+opening || b.bytes > a.bytes*4/3+int64(opening)*nearBytes {
 			t.Errorf("%v: the cost grows with the history", read)
 		}
-	}
-}
-
-func (w *world) check(err error) {
-	w.t.Helper()
-	if err != nil {
-		w.t.Fatal(err)
 	}
 }
 
@@ -135,5 +116,5 @@ func (w *world) rewrite(keys []pg.PageKey) error {
 			return err
 		}
 	}
-	return wr.Commit(chunk.Progress{Start: firstLSN, Consistent: firstLSN + 808, Readable: w.lsn, Resume: w.lsn, Timeline: 1})
+	return wr.Commit(progressAt(w.lsn))
 }

@@ -117,7 +117,7 @@ func TestBucketShrinksWithoutLocalPages(t *testing.T) {
 	for i := 0; i < len(w.keys); i += worldBlocks {
 		w.must(wr.Drop(w.keys[i].RelFork, w.lsn))
 	}
-	w.must(wr.Commit(chunk.Progress{Start: firstLSN, Consistent: firstLSN + 808, Readable: w.lsn, Resume: w.lsn, Timeline: 1}))
+	w.must(wr.Commit(progressAt(w.lsn)))
 	wr.Close()
 	w.must(u.upload(t.Context()))
 	w.expire(w.lsn)

@@ -44,7 +44,7 @@ func (w *world) growUnevenly(busy placement.Shard) {
 			w.t.Fatal(err)
 		}
 	}
-	if err := wr.Commit(chunk.Progress{Start: firstLSN, Consistent: firstLSN + 808, Readable: w.lsn, Resume: w.lsn, Timeline: 1}); err != nil {
+	if err := wr.Commit(progressAt(w.lsn)); err != nil {
 		w.t.Fatal(err)
 	}
 	w.lsns = append(w.lsns, w.lsn)
@@ -61,9 +61,7 @@ func TestQuietShardsKeepNoDeadBytes(t *testing.T) {
 	worst := 0.0 // bytes of objects for one that is named
 	for round := range 60 {
 		w.growUnevenly(busy)
-		if err := u.upload(ctx); err != nil {
-			t.Fatal(err)
-		}
+		w.must(u.upload(ctx))
 		inv, err := TakeInventory(ctx, objects, r, []uint32{testBranch}, testShards)
 		if err != nil {
 			t.Fatal(err)
@@ -78,15 +76,8 @@ func TestQuietShardsKeepNoDeadBytes(t *testing.T) {
 		}
 		worst = max(worst, float64(held)/float64(named))
 		if round%4 == 3 { // history is five rounds long
-			if err := w.s.Flush(); err != nil {
-				t.Fatal(err)
-			}
-			if err := w.s.SetHorizon(testBranch, w.lsns[max(0, len(w.lsns)-6)], nil); err != nil {
-				t.Fatal(err)
-			}
-			if _, err := w.s.Collect(ctx, testBranch, chunk.CollectOptions{BytesPerSecond: 1 << 40, Worth: 1e-9}); err != nil {
-				t.Fatal(err)
-			}
+			w.expire(w.lsns[max(0, len(w.lsns)-6)])
+			w.collectPages()
 		}
 	}
 	t.Logf("the objects had at most %.2f times the bytes that are named", worst)

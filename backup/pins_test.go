@@ -16,12 +16,6 @@ import (
 // New base layers keep a pin for as long as the page store does. Evicted chunks are read there, and come back with it.
 func TestPinsInTheStore(t *testing.T) {
 	ctx, w, objects := t.Context(), newWorld(t, randtest.Seed(t)), storetest.NewMemory()
-	must := func(err error) {
-		t.Helper()
-		if err != nil {
-			t.Fatal(err)
-		}
-	}
 	u, r := w.uploader(objects, t.TempDir())
 	src := NewSource(objects, r)
 	w.grow(120)
@@ -32,7 +26,7 @@ func TestPinsInTheStore(t *testing.T) {
 		t.Helper()
 		all := make([]byte, len(w.keys)*pg.BlockSize)
 		for i := 0; i < len(w.keys); i += worldBlocks { // a scan leaves nothing in the cache
-			must(s.Pages(ctx, testBranch, w.keys[i].RelFork, 0, pin, all[i*pg.BlockSize:(i+worldBlocks)*pg.BlockSize]))
+			w.must(s.Pages(ctx, testBranch, w.keys[i].RelFork, 0, pin, all[i*pg.BlockSize:(i+worldBlocks)*pg.BlockSize]))
 		}
 		return all
 	}
@@ -46,9 +40,9 @@ func TestPinsInTheStore(t *testing.T) {
 	rebase := func(pins ...pg.LSN) {
 		t.Helper()
 		w.grow(200)
-		must(errors.Join(w.s.Flush(), w.s.SetHorizon(testBranch, w.lsn, pins)))
-		_, err := w.s.Collect(ctx, testBranch, chunk.CollectOptions{BytesPerSecond: 1 << 40, Worth: 1e-9})
-		must(errors.Join(err, u.upload(ctx)))
+		w.expire(w.lsn, pins...)
+		w.collectPages()
+		w.must(u.upload(ctx))
 	}
 	f := &ShardRestorer{Source: src, Store: objects, Target: w.s, Log: slog.New(slog.DiscardHandler)}
 	for range 2 {
@@ -62,11 +56,11 @@ func TestPinsInTheStore(t *testing.T) {
 				list = append(list, chunk.Eviction{Chunk: placement.ChunkOf(k, 8), UpTo: w.lsn})
 			}
 		}
-		must(w.s.Evict(ctx, testBranch, list...))
+		w.must(w.s.Evict(ctx, testBranch, list...))
 		w.s.SetSource(src)
 		same("after eviction", w.s)
 		for _, e := range list {
-			must(f.Chunk(ctx, testBranch, e.Chunk))
+			w.must(f.Chunk(ctx, testBranch, e.Chunk))
 		}
 		w.s.SetSource(nil)
 		same("after the chunks came back", w.s)
@@ -74,16 +68,16 @@ func TestPinsInTheStore(t *testing.T) {
 
 	// Another replica evicted all before the pin. The store no longer answers there, so the replica asks at the pin.
 	wr, err := early.Writer(testBranch)
-	must(err)
+	w.must(err)
 	p, _ := w.s.Progress(testBranch)
-	must(wr.Commit(p))
+	w.must(wr.Commit(p))
 	wr.Close()
-	must(errors.Join(early.Flush(), early.SetHorizon(testBranch, p.Horizon, p.Pins)))
+	w.must(errors.Join(early.Flush(), early.SetHorizon(testBranch, p.Horizon, p.Pins)))
 	early.SetSource(src)
 	same("on a replica that evicted early", early)
 	f.Target = early
 	for _, key := range f.missing() {
-		must(f.fill(ctx, key))
+		w.must(f.fill(ctx, key))
 	}
 	early.SetSource(nil)
 	same("after whole shards came", early)

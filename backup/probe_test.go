@@ -14,15 +14,8 @@ func TestProbe(t *testing.T) {
 	w, objects, dir := newWorld(t, 3), storetest.NewMemory(), t.TempDir()
 	w.grow(30)
 	u, _ := w.uploader(objects, dir)
-	if err := u.upload(t.Context()); err != nil {
-		t.Fatal(err)
-	}
-	names := func() (list []string) {
-		if err := objects.List(t.Context(), "", func(i store.Info) error { list = append(list, i.Name); return nil }); err != nil {
-			t.Fatal(err)
-		}
-		return list
-	}
+	w.must(u.upload(t.Context()))
+	names := func() []string { return namesIn(t, objects, "") }
 	before := names()
 	if _, err := Probe(t.Context(), objects, "aa11"); err != nil || !slices.Equal(names(), before) {
 		t.Errorf("%v; %v", err, names())

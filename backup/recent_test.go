@@ -26,38 +26,32 @@ func TestTrimmedStoreIsBackedUp(t *testing.T) {
 	var start pg.LSN
 	verifier := &Verifier{Source: src, Store: objects}
 	f := &ShardRestorer{Source: src, Store: objects, Target: some.s, Log: slog.New(slog.DiscardHandler), Start: func(uint32, bool) pg.LSN { return start }}
-	must := func(err error) {
-		t.Helper()
-		if err != nil {
-			t.Fatal(err)
-		}
-	}
 	fromImages := 0
 	for round := range uint64(14) {
 		for _, w := range []*world{all, some} {
 			w.rng = rand.New(rand.NewPCG(seed, round))
 			w.grow(60)
 		}
-		must(u.upload(ctx))
+		some.must(u.upload(ctx))
 		start = some.lsns[max(len(some.lsns)-1-rng.IntN(3), 0)]
 		for _, shard := range allShards(testShards) {
 			_, err := verifier.Verify(ctx, testBranch, shard, Needs{After: some.s.Coverage(testBranch, shard).From, To: start, Horizon: some.s.Oldest(testBranch)})
-			must(err)
+			some.must(err)
 		}
 		_, err := some.s.Trim(ctx, testBranch, chunk.Trimming{Shards: allShards(testShards), From: start}, chunk.CollectOptions{BytesPerSecond: 1 << 40, Worth: 1e-9})
-		must(err)
+		some.must(err)
 
 		lost := placement.ChunkOf(all.keys[rng.IntN(len(all.keys))], 8)
 		key := shardKey{testBranch, placement.ShardOf(lost, testShards)}
 		if round%2 == 0 {
-			must(some.s.Evict(ctx, testBranch, chunk.Eviction{Chunk: lost, UpTo: some.lsn}))
-			must(f.Chunk(ctx, testBranch, lost))
+			some.must(some.s.Evict(ctx, testBranch, chunk.Eviction{Chunk: lost, UpTo: some.lsn}))
+			some.must(f.Chunk(ctx, testBranch, lost))
 		} else {
-			must(some.s.EvictShards(ctx, testBranch, key.shard, []pg.LSN{some.lsn}))
-			must(f.fill(ctx, key))
+			some.must(some.s.EvictShards(ctx, testBranch, key.shard, []pg.LSN{some.lsn}))
+			some.must(f.fill(ctx, key))
 		}
 		m, err := src.manifest(ctx, key)
-		must(err)
+		some.must(err)
 		want := start
 		if m.Image != nil {
 			want, fromImages = max(start, m.Image.Hi), fromImages+1
@@ -71,7 +65,7 @@ func TestTrimmedStoreIsBackedUp(t *testing.T) {
 		all.compare(some.s, all.lsn)
 		all.compareChanges(some.s, src, all.lsn)
 		_, err = some.s.Check(ctx, func(v chunk.Violation) { t.Errorf("round %d: %+v", round, v) })
-		must(err)
+		some.must(err)
 	}
 	if fromImages == 0 {
 		t.Error("nothing was filled from an image layer")

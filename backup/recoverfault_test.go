@@ -3,8 +3,6 @@ package backup
 import (
 	"bytes"
 	"log/slog"
-	"path/filepath"
-	"sync"
 	"testing"
 
 	"everpage/backup/store"
@@ -19,9 +17,7 @@ func TestRecoveryFaults(t *testing.T) {
 	w.grow(60)
 	for range 3 {
 		u, _ := w.uploader(objects, dir)
-		if err := u.upload(t.Context()); err != nil {
-			t.Fatal(err)
-		}
+		w.must(u.upload(t.Context()))
 		w.grow(40)
 	}
 	for name, fault := range map[string]storetest.Fault{
@@ -50,27 +46,10 @@ func again(t *testing.T, at int, fn func() error) {
 
 func recoveryFault(t *testing.T, w *world, objects store.Store, fault storetest.Fault, at int) (reached bool) {
 	ctx := t.Context()
-	var mu sync.Mutex // several layers are asked at once
-	calls := 0
-	faulty := &storetest.Faulty{Store: objects, Decide: func(string, string) storetest.Fault {
-		mu.Lock()
-		defer mu.Unlock()
-		calls++
-		if calls-1 == at {
-			reached = true
-			return fault
-		}
-		return storetest.Fault{}
-	}}
+	faulty := failingAt(objects, at, fault, &reached)
 	var root *Root
 	again(t, at, func() (err error) { root, err = ReadRoot(ctx, faulty); return err })
-	r, err := OpenLocal(filepath.Join(t.TempDir(), "backup.json"), testShards)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := r.Restore(root); err != nil {
-		t.Fatal(err)
-	}
+	r := restoredLocal(t, root)
 	s := openStore(t)
 	var hi pg.LSN
 	again(t, at, func() error {

@@ -6,18 +6,20 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"maps"
 	"os"
 	"path/filepath"
 	"sync"
+	"testing"
 	"time"
 
 	"everpage/cluster/placement"
+	"everpage/wal/disk"
 )
 
 // Local is a registry of a single node: a file.
 type Local struct {
-	path   string
-	shards uint32
+	path string
 
 	mu     sync.Mutex
 	m      map[string]Current // by localKey
@@ -28,33 +30,30 @@ func localKey(branch uint32, shard placement.Shard) string {
 	return fmt.Sprintf("%d/%d", branch, shard)
 }
 
-// OpenLocal reads the file, if there is one.
-func OpenLocal(path string, shards uint32) (*Local, error) {
-	l := &Local{path: path, shards: shards, m: map[string]Current{}}
-	b, err := os.ReadFile(path)
-	if errors.Is(err, fs.ErrNotExist) {
-		return l, nil
+// openLocal reads the file in a directory, if there is one.
+func openLocal(t *testing.T, dir string) *Local {
+	t.Helper()
+	l := &Local{path: filepath.Join(dir, "backup.json"), m: map[string]Current{}}
+	b, err := os.ReadFile(l.path)
+	if err == nil {
+		err = json.Unmarshal(b, &l.m)
 	}
-	if err != nil {
-		return nil, err
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		t.Fatal(err)
 	}
-	if err := json.Unmarshal(b, &l.m); err != nil {
-		return nil, fmt.Errorf("%s is damaged: %w", path, err)
-	}
-	return l, nil
+	return l
 }
 
-// Restore takes what a root says, in place of all that was known.
-func (l *Local) Restore(root *Root) error {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	next := map[string]Current{}
+// restoredLocal is a new registry with what a root says.
+func restoredLocal(t *testing.T, root *Root) *Local {
+	t.Helper()
+	l := openLocal(t, t.TempDir())
 	for _, b := range root.Branches {
 		for _, m := range b.Manifests {
-			next[localKey(b.Branch, m.Shard)] = Current{Ref: m.Ref, LSN: m.LSN, Epoch: 1}
+			l.m[localKey(b.Branch, m.Shard)] = Current{Ref: m.Ref, LSN: m.LSN, Epoch: 1}
 		}
 	}
-	return l.save(next)
+	return l
 }
 
 // Forget takes back all that is known of a branch: what was uploaded of it is an orphan.
@@ -77,22 +76,7 @@ func (l *Local) save(next map[string]Current) error {
 	if err != nil {
 		return err
 	}
-	f, err := os.OpenFile(l.path+".new", os.O_CREATE|os.O_TRUNC|os.O_WRONLY, 0o600)
-	if err != nil {
-		return err
-	}
-	_, err = f.Write(b)
-	if err = errors.Join(err, f.Sync(), f.Close()); err != nil {
-		return fmt.Errorf("write %s: %w", l.path, err)
-	}
-	if err := os.Rename(l.path+".new", l.path); err != nil {
-		return err
-	}
-	d, err := os.Open(filepath.Dir(l.path))
-	if err != nil {
-		return err
-	}
-	if err := errors.Join(d.Sync(), d.Close()); err != nil {
+	if err := disk.Swap(l.path, b); err != nil {
 		return err
 	}
 	l.m = next
@@ -119,10 +103,7 @@ func (l *Local) Set(_ context.Context, branch uint32, shard placement.Shard, old
 	if !n.Oldest.IsZero() && n.Oldest.Before(l.before) {
 		return fmt.Errorf("%w: written %s, collected up to %s", ErrConflict, n.Oldest, l.before)
 	}
-	next := make(map[string]Current, len(l.m)+1)
-	for k, c := range l.m {
-		next[k] = c
-	}
+	next := maps.Clone(l.m)
 	next[key] = Current{Ref: n.Ref, LSN: n.LSN, Epoch: 1}
 	return l.save(next)
 }
@@ -144,7 +125,7 @@ func (l *Local) Term() uint64 { return 1 }
 func (l *Local) ReadBarrier(context.Context) error { return nil }
 
 // Mine implements Registry.
-func (l *Local) Mine(uint32) []placement.Shard { return allShards(l.shards) }
+func (l *Local) Mine(uint32) []placement.Shard { return allShards(testShards) }
 
 // Leads implements Registry.
 func (l *Local) Leads() bool { return true }

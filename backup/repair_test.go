@@ -39,12 +39,7 @@ func spoilObject(t *testing.T, s store.Store, name, how string) {
 func threeUploads(t *testing.T) (_ *world, _ store.Store, dir string) {
 	w, objects, dir := newWorld(t, 3), storetest.NewMemory(), t.TempDir()
 	u, _ := w.uploader(objects, dir)
-	for range 3 {
-		w.grow(60)
-		if err := u.upload(t.Context()); err != nil {
-			t.Fatal(err)
-		}
-	}
+	w.uploads(u, 3, 60)
 	return w, objects, dir
 }
 

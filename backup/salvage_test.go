@@ -3,7 +3,6 @@ package backup
 import (
 	"log/slog"
 	"reflect"
-	"sync/atomic"
 	"testing"
 
 	"everpage/backup/store"
@@ -88,9 +87,7 @@ func TestSalvageFallsBackToAnOlderBackup(t *testing.T) {
 	older := w.lsn
 	w.grow(60)
 	u, registry := w.uploader(objects, dir)
-	if err := u.upload(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	w.must(u.upload(t.Context()))
 	manifest := func(shard placement.Shard) *Manifest {
 		m, err := ReadManifest(t.Context(), objects, registry.Current(testBranch, shard).Ref)
 		if err != nil {
@@ -117,19 +114,13 @@ func TestSalvageTakesNoFailedRequestForDamage(t *testing.T) {
 	_, objects, _ := threeUploads(t)
 	root := mainRoot(t, objects)
 	for _, fault := range []storetest.Fault{{Err: &store.Error{Kind: store.ErrThrottled, Err: storetest.ErrInjected}}, {Truncate: true}, {Flip: true}} {
-		randtest.EachCall(t, func(at int) bool {
-			var calls atomic.Int64
-			s := newSalvage(t, &storetest.Faulty{Store: objects, Decide: func(string, string) storetest.Fault {
-				if calls.Add(1)-1 == int64(at) {
-					return fault
-				}
-				return storetest.Fault{}
-			}})
+		randtest.EachCall(t, func(at int) (reached bool) {
+			s := newSalvage(t, failingAt(objects, at, fault, &reached))
 			got, err := s.Run(t.Context(), root)
 			if len(s.Damaged) > 0 || (err == nil && !reflect.DeepEqual(got, root)) {
 				t.Errorf("%+v at call %d was taken for damage: %v", fault, at, s.Causes)
 			}
-			return calls.Load() > int64(at)
+			return reached
 		})
 	}
 }

@@ -18,18 +18,12 @@ import (
 // Long scans of layers give the pages of the store that they came from, at each LSN. Layers without versions are not read.
 func TestLongScans(t *testing.T) {
 	const blocks = 4 * scanPages
-	w, objects := newWorld(t, randtest.Seed(t)), storetest.NewMemory()
+	w, objects := newChunkWorld(t, randtest.Seed(t), blocks), storetest.NewMemory()
 	fork := w.keys[0].RelFork
-	w.s, w.keys = openStoreOf(t, blocks), nil
-	for block := range pg.BlockNumber(blocks) {
-		w.keys = append(w.keys, pg.PageKey{RelFork: fork, Block: block})
-	}
 	u, registry := w.uploader(objects, t.TempDir())
 	w.grow(blocks)
 	for range 5 {
-		if err := u.upload(t.Context()); err != nil {
-			t.Fatal(err)
-		}
+		w.must(u.upload(t.Context()))
 		w.grow(blocks)
 		w.grow(blocks)
 	}

@@ -118,9 +118,7 @@ func TestDamagedRootIsFound(t *testing.T) {
 	w.grow(60)
 	for range 3 {
 		u, _ := w.uploader(objects, dir)
-		if err := u.upload(t.Context()); err != nil {
-			t.Fatal(err)
-		}
+		w.must(u.upload(t.Context()))
 		w.grow(60)
 	}
 	names := listed(t, objects, rootDir)
@@ -142,23 +140,11 @@ func TestDamagedRootIsFound(t *testing.T) {
 func TestScrubReadsWhatTheRootNeeds(t *testing.T) {
 	w, objects, dir := newWorld(t, 5), storetest.NewMemory(), t.TempDir()
 	u, r := w.uploader(objects, dir)
-	for range 5 {
-		w.grow(60)
-		if err := u.upload(t.Context()); err != nil {
-			t.Fatal(err)
-		}
-	}
+	w.uploads(u, 5, 60)
 	old := listed(t, objects, rootDir)
-	if err := w.s.Flush(); err != nil {
-		t.Fatal(err)
-	}
-	if err := w.s.SetHorizon(testBranch, w.lsns[len(w.lsns)-2], nil); err != nil { // so that all layers are made anew
-		t.Fatal(err)
-	}
+	w.expire(w.lsns[len(w.lsns)-2]) // so that all layers are made anew
 	w.grow(60)
-	if err := u.upload(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	w.must(u.upload(t.Context()))
 	for _, i := range listed(t, objects, rootDir) { // as if none of the newer roots had been written
 		if i.Name > old[len(old)-1].Name {
 			if err := objects.Delete(t.Context(), i.Name); err != nil {
@@ -213,24 +199,12 @@ func (h *hooked) Get(ctx context.Context, name string, offset, length int64) (io
 func TestScrubWhileLayersAreReplaced(t *testing.T) {
 	w, objects, dir := newWorld(t, 6), storetest.NewMemory(), t.TempDir()
 	u, r := w.uploader(objects, dir)
-	for range 5 {
-		w.grow(60)
-		if err := u.upload(t.Context()); err != nil {
-			t.Fatal(err)
-		}
-	}
+	w.uploads(u, 5, 60)
 	damage := false
 	replace := func() {
-		if err := w.s.Flush(); err != nil {
-			t.Fatal(err)
-		}
-		if err := w.s.SetHorizon(testBranch, w.lsns[len(w.lsns)-2], nil); err != nil {
-			t.Fatal(err)
-		}
+		w.expire(w.lsns[len(w.lsns)-2])
 		w.grow(60)
-		if err := u.upload(t.Context()); err != nil {
-			t.Fatal(err)
-		}
+		w.must(u.upload(t.Context()))
 		if removed, err := collector(t, objects, dir).Collect(t.Context(), false); err != nil || len(removed) == 0 {
 			t.Fatalf("%v, %v", removed, err)
 		}
@@ -247,9 +221,7 @@ func TestScrubWhileLayersAreReplaced(t *testing.T) {
 			t.Errorf("%q, %v; what is new is damaged: %t", told, err, damage)
 		}
 		w.grow(60)
-		if err := u.upload(t.Context()); err != nil {
-			t.Fatal(err)
-		}
+		w.must(u.upload(t.Context()))
 	}
 }
 
@@ -259,9 +231,7 @@ func TestScrubBesideAnUpload(t *testing.T) {
 	u, r := w.uploader(objects, dir)
 	grow := func() {
 		w.grow(60)
-		if err := u.upload(t.Context()); err != nil {
-			t.Fatal(err)
-		}
+		w.must(u.upload(t.Context()))
 	}
 	grow()
 	var told []string

@@ -25,9 +25,7 @@ func backUp(t *testing.T, s store.Store) *Local {
 	w := newWorld(t, 3)
 	w.grow(30)
 	u, registry := w.uploader(s, t.TempDir())
-	if err := u.upload(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	w.must(u.upload(t.Context()))
 	return registry
 }
 

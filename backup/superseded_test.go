@@ -45,13 +45,6 @@ func newAging(t *testing.T) *aging {
 	return a
 }
 
-func (a *aging) must(err error) {
-	a.t.Helper()
-	if err != nil {
-		a.t.Fatal(err)
-	}
-}
-
 // step uploads new versions, and lets a third of the grace period pass, less a margin.
 func (a *aging) step() {
 	a.t.Helper()

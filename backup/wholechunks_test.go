@@ -7,24 +7,16 @@ import (
 
 	"everpage/deploy/test/randtest"
 	"everpage/deploy/test/storetest"
-	"everpage/wal/pg"
 )
 
 // A restore reads a chunk with several layers in few round trips, and downloads each byte about once.
 func TestWholeChunksAreReadAhead(t *testing.T) {
 	const blocks, deltas = 48 * scanPages, 4 // the base layer has two tables
-	w, objects := newWorld(t, randtest.Seed(t)), storetest.NewMemory()
-	fork := w.keys[0].RelFork
-	w.s, w.keys = openStoreOf(t, blocks), nil
-	for block := range pg.BlockNumber(blocks) {
-		w.keys = append(w.keys, pg.PageKey{RelFork: fork, Block: block})
-	}
+	w, objects := newChunkWorld(t, randtest.Seed(t), blocks), storetest.NewMemory()
 	u, registry := w.uploader(objects, t.TempDir())
 	for i := range 1 + deltas {
 		w.grow(blocks / (1 + i))
-		if err := u.upload(t.Context()); err != nil {
-			t.Fatal(err)
-		}
+		w.must(u.upload(t.Context()))
 	}
 	synctest.Test(t, func(t *testing.T) {
 		c := &counted{Store: objects}

@@ -62,6 +62,17 @@ func inMemory(t testing.TB, dir string) (*waltest.Source, wal.SegmentSize) {
 	return src, size
 }
 
+// atFirstRecord returns a reader at the first record that begins in src.
+func atFirstRecord(t testing.TB, src *waltest.Source, size wal.SegmentSize) *wal.Reader {
+	t.Helper()
+	r, err := wal.NewReader(src, wal.ReaderOptions{SegmentSize: size})
+	if err != nil {
+		t.Fatal(err)
+	}
+	r.Find(src.Base)
+	return r
+}
+
 func TestRealImages(t *testing.T) { testRealImages(t, withZstd, withLZ4, withPGLZ14) }
 
 func TestRealImages_Slow(t *testing.T) { testRealImages(t, unpacked, withPGLZ18) }
@@ -70,11 +81,7 @@ func testRealImages(t *testing.T, corpora ...corpus) {
 	for _, c := range corpora {
 		t.Run(fmt.Sprintf("%d %s packed %d", c.major, c.which, c.packed), func(t *testing.T) {
 			src, size := c.load(t)
-			r, err := wal.NewReader(src, wal.ReaderOptions{SegmentSize: size})
-			if err != nil {
-				t.Fatal(err)
-			}
-			r.Find(src.Base)
+			r := atFirstRecord(t, src, size)
 			var scratch wal.Scratch
 			page := make(pg.Page, pg.BlockSize)
 			count := map[wal.Compression]int{}
@@ -113,11 +120,7 @@ func testRealImages(t *testing.T, corpora ...corpus) {
 
 func TestDecodingAllocatesNothing(t *testing.T) {
 	src, size := withZstd.load(t)
-	r, err := wal.NewReader(src, wal.ReaderOptions{SegmentSize: size})
-	if err != nil {
-		t.Fatal(err)
-	}
-	r.Find(src.Base)
+	r := atFirstRecord(t, src, size)
 	for range 1000 { // the assembly buffer grows to what is needed
 		if _, err := r.Next(); err != nil {
 			t.Fatal(err)
@@ -143,10 +146,7 @@ func cpuSeconds(b *testing.B) float64 {
 
 func benchmarkReader(b *testing.B, c corpus) {
 	src, size := c.load(b)
-	r, err := wal.NewReader(src, wal.ReaderOptions{SegmentSize: size})
-	if err != nil {
-		b.Fatal(err)
-	}
+	r := atFirstRecord(b, src, size)
 	b.ReportAllocs()
 	records, bytes, start := 0, int64(0), cpuSeconds(b)
 	for b.Loop() {
@@ -178,12 +178,9 @@ func BenchmarkRestore(b *testing.B) {
 	for _, c := range []corpus{unpacked, withPGLZ14, withLZ4, withZstd} {
 		b.Run([]string{"unpacked", "pglz", "lz4", "zstd"}[c.packed], func(b *testing.B) {
 			src, size := c.load(b)
-			r, err := wal.NewReader(src, wal.ReaderOptions{SegmentSize: size})
-			if err != nil {
-				b.Fatal(err)
-			}
+			r := atFirstRecord(b, src, size)
 			var images []wal.Image
-			for r.Find(src.Base); len(images) < 1000; {
+			for len(images) < 1000 {
 				rec, err := r.Next()
 				if err != nil {
 					break

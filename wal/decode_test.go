@@ -2,6 +2,7 @@ package wal_test
 
 import (
 	"encoding/binary"
+	"slices"
 	"strings"
 	"testing"
 
@@ -20,13 +21,7 @@ func body(b []byte) []byte {
 func TestDecodeRefuses(t *testing.T) {
 	rel := []byte{1, 0, 0, 0, 2, 0, 0, 0, 3, 0, 0, 0}
 	blk := []byte{9, 0, 0, 0}
-	join := func(parts ...[]byte) (b []byte) {
-		for _, p := range parts {
-			b = append(b, p...)
-		}
-		return b
-	}
-	plain := join([]byte{0, 0x00, 0, 0}, rel, blk)
+	plain := slices.Concat([]byte{0, 0x00, 0, 0}, rel, blk)
 	for _, c := range []struct {
 		name  string
 		major pg.Major
@@ -35,20 +30,20 @@ func TestDecodeRefuses(t *testing.T) {
 	}{
 		{"nothing at all", 15, nil, ""},
 		{"a block", 15, plain, ""},
-		{"two blocks, same relation", 15, join(plain, []byte{1, 0x80, 0, 0}, blk), ""},
-		{"same relation first", 15, join([]byte{0, 0x80, 0, 0}, blk), "none before"},
-		{"IDs descend", 15, join([]byte{3, 0, 0, 0}, rel, blk, []byte{2, 0x80, 0, 0}, blk), "out of order"},
-		{"ID twice", 15, join(plain, plain), "out of order"},
-		{"ID 33", 15, join([]byte{33, 0, 0, 0}, rel, blk), "invalid block ID 33"},
+		{"two blocks, same relation", 15, slices.Concat(plain, []byte{1, 0x80, 0, 0}, blk), ""},
+		{"same relation first", 15, slices.Concat([]byte{0, 0x80, 0, 0}, blk), "none before"},
+		{"IDs descend", 15, slices.Concat([]byte{3, 0, 0, 0}, rel, blk, []byte{2, 0x80, 0, 0}, blk), "out of order"},
+		{"ID twice", 15, slices.Concat(plain, plain), "out of order"},
+		{"ID 33", 15, slices.Concat([]byte{33, 0, 0, 0}, rel, blk), "invalid block ID 33"},
 		{"ID 251", 15, []byte{251}, "invalid block ID 251"},
-		{"fork 4", 15, join([]byte{0, 4, 0, 0}, rel, blk), "fork number 4"},
-		{"data flag without data", 15, join([]byte{0, 0x20, 0, 0}, rel, blk), "data flag"},
-		{"data without flag", 15, join([]byte{0, 0, 1, 0}, rel, blk, []byte{7}), "data flag"},
-		{"data missing", 15, join([]byte{0, 0x20, 5, 0}, rel, blk, []byte{7}), "behind its headers"},
-		{"data too many", 15, join([]byte{0, 0x20, 1, 0}, rel, blk, []byte{7, 7}), "ends inside"},
+		{"fork 4", 15, slices.Concat([]byte{0, 4, 0, 0}, rel, blk), "fork number 4"},
+		{"data flag without data", 15, slices.Concat([]byte{0, 0x20, 0, 0}, rel, blk), "data flag"},
+		{"data without flag", 15, slices.Concat([]byte{0, 0, 1, 0}, rel, blk, []byte{7}), "data flag"},
+		{"data missing", 15, slices.Concat([]byte{0, 0x20, 5, 0}, rel, blk, []byte{7}), "behind its headers"},
+		{"data too many", 15, slices.Concat([]byte{0, 0x20, 1, 0}, rel, blk, []byte{7, 7}), "ends inside"},
 		{"cut in the block's header", 15, []byte{0, 0, 0}, "ends inside"},
-		{"cut in the relation", 15, join([]byte{0, 0, 0, 0}, rel[:11]), "ends inside"},
-		{"cut in the block number", 15, join([]byte{0, 0, 0, 0}, rel, blk[:3]), "ends inside"},
+		{"cut in the relation", 15, slices.Concat([]byte{0, 0, 0, 0}, rel[:11]), "ends inside"},
+		{"cut in the block number", 15, slices.Concat([]byte{0, 0, 0, 0}, rel, blk[:3]), "ends inside"},
 		{"cut in the image's header", 15, []byte{0, 0x10, 0, 0, 0, 0}, "ends inside"},
 		{"cut before the hole's length", 15, []byte{0, 0x10, 0, 0, 5, 0, 9, 0, 0x05, 0}, "ends inside"},
 		{"short main data", 15, []byte{255, 3, 1, 2, 3}, ""},
@@ -59,16 +54,16 @@ func TestDecodeRefuses(t *testing.T) {
 		{"cut in long main data's header", 15, []byte{254, 3, 0, 0}, "ends inside"},
 		{"cut in the origin", 15, []byte{253, 1}, "ends inside"},
 		{"cut in the toplevel xid", 15, []byte{252, 1, 2, 3}, "ends inside"},
-		{"image with hole at 0", 15, join([]byte{0, 0x10, 0, 0, 100, 0, 0, 0, 0x01}, rel, blk, make([]byte, 100)), "has a hole"},
-		{"whole image with hole flag", 15, join([]byte{0, 0x10, 0, 0, 0, 0x20, 9, 0, 0x01}, rel, blk, make([]byte, 8192)), "has a hole"},
-		{"short image without hole", 15, join([]byte{0, 0x10, 0, 0, 100, 0, 0, 0, 0x00}, rel, blk, make([]byte, 100)), "no hole"},
-		{"image longer than a page", 15, join([]byte{0, 0x10, 0, 0, 1, 0x20, 0, 0, 0x00}, rel, blk, make([]byte, 8193)), "longer than a page"},
-		{"packed image of a page", 15, join([]byte{0, 0x10, 0, 0, 0, 0x20, 0, 0, 0x04}, rel, blk, make([]byte, 8192)), "no less than a page"},
-		{"hole leaves the page", 15, join([]byte{0, 0x10, 0, 0, 10, 0, 0, 0x1F, 0x05, 0xFF, 0x10}, rel, blk, make([]byte, 10)), "leaves the page"},
-		{"two ways of packing", 15, join([]byte{0, 0x10, 0, 0, 10, 0, 0, 0, 0x0C}, rel, blk, make([]byte, 10)), "not of this major"},
-		{"unknown image flag", 15, join([]byte{0, 0x10, 0, 0, 10, 0, 0, 0, 0x20}, rel, blk, make([]byte, 10)), "not of this major"},
-		{"lz4 in 14", 14, join([]byte{0, 0x10, 0, 0, 10, 0, 0, 0, 0x08}, rel, blk, make([]byte, 10)), "not of this major"},
-		{"pglz in 14", 14, join([]byte{0, 0x10, 0, 0, 10, 0, 0, 0, 0x02}, rel, blk, make([]byte, 10)), ""},
+		{"image with hole at 0", 15, slices.Concat([]byte{0, 0x10, 0, 0, 100, 0, 0, 0, 0x01}, rel, blk, make([]byte, 100)), "has a hole"},
+		{"whole image with hole flag", 15, slices.Concat([]byte{0, 0x10, 0, 0, 0, 0x20, 9, 0, 0x01}, rel, blk, make([]byte, 8192)), "has a hole"},
+		{"short image without hole", 15, slices.Concat([]byte{0, 0x10, 0, 0, 100, 0, 0, 0, 0x00}, rel, blk, make([]byte, 100)), "no hole"},
+		{"image longer than a page", 15, slices.Concat([]byte{0, 0x10, 0, 0, 1, 0x20, 0, 0, 0x00}, rel, blk, make([]byte, 8193)), "longer than a page"},
+		{"packed image of a page", 15, slices.Concat([]byte{0, 0x10, 0, 0, 0, 0x20, 0, 0, 0x04}, rel, blk, make([]byte, 8192)), "no less than a page"},
+		{"hole leaves the page", 15, slices.Concat([]byte{0, 0x10, 0, 0, 10, 0, 0, 0x1F, 0x05, 0xFF, 0x10}, rel, blk, make([]byte, 10)), "leaves the page"},
+		{"two ways of packing", 15, slices.Concat([]byte{0, 0x10, 0, 0, 10, 0, 0, 0, 0x0C}, rel, blk, make([]byte, 10)), "not of this major"},
+		{"unknown image flag", 15, slices.Concat([]byte{0, 0x10, 0, 0, 10, 0, 0, 0, 0x20}, rel, blk, make([]byte, 10)), "not of this major"},
+		{"lz4 in 14", 14, slices.Concat([]byte{0, 0x10, 0, 0, 10, 0, 0, 0, 0x08}, rel, blk, make([]byte, 10)), "not of this major"},
+		{"pglz in 14", 14, slices.Concat([]byte{0, 0x10, 0, 0, 10, 0, 0, 0, 0x02}, rel, blk, make([]byte, 10)), ""},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			var rec wal.Record

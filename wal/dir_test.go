@@ -6,6 +6,7 @@ import (
 	"math/rand/v2"
 	"os"
 	"path/filepath"
+	"slices"
 	"testing"
 
 	"everpage/deploy/test/randtest"
@@ -71,9 +72,7 @@ func corruptFile(t testing.TB, file string, at int64, change func([]byte)) {
 func TestDamageIsNotTheEnd(t *testing.T) {
 	build := func() *writer {
 		w := newWriter(waltest.Options{})
-		for len(w.Bytes()) < 2<<20+500_000 {
-			w.filler(700)
-		}
+		w.fillTo(2<<20+500_000, 700)
 		return w
 	}
 	flip := func(b []byte) { b[0] ^= 4 }
@@ -245,9 +244,7 @@ func TestFlippedBytesAreFound(t *testing.T) {
 func TestSegmentHeadersAreChecked(t *testing.T) {
 	base := waltest.Options{Segment: 3}
 	w := newWriter(base)
-	for len(w.Bytes()) < 1<<20+100_000 {
-		w.filler(600)
-	}
+	w.fillTo(1<<20+100_000, 600)
 	mid := w.lastEnd(w.Base() + 500_000)
 	for name, opts := range map[string]wal.ReaderOptions{
 		"another system":       {SystemID: 5},
@@ -339,9 +336,7 @@ func TestTimelinesAlongHistory(t *testing.T) {
 
 func TestOpenFile(t *testing.T) {
 	w := newWriter(waltest.Options{Segment: 0x1234})
-	for len(w.Bytes()) < 1<<20+100_000 {
-		w.filler(600)
-	}
+	w.fillTo(1<<20+100_000, 600)
 	dir, files := writeDir(t, w)
 	d, err := wal.OpenFile(files[0])
 	if err != nil {
@@ -397,13 +392,8 @@ func TestListDir(t *testing.T) {
 		t.Fatal(err)
 	}
 	want := []wal.Segment{{Timeline: 1, Number: 1}, {Timeline: 2, Number: 2}, {Timeline: 2, Number: 2, Partial: true}, {Timeline: 1, Number: 2}}
-	if len(segments) != len(want) || len(histories) != 1 || histories[0] != 2 {
-		t.Fatalf("found %v, %v", segments, histories)
-	}
-	for i := range want {
-		if segments[i] != want[i] {
-			t.Fatalf("found %v, want %v", segments, want)
-		}
+	if !slices.Equal(segments, want) || !slices.Equal(histories, []pg.TimelineID{2}) {
+		t.Fatalf("found %v and the histories %v, want %v and 2", segments, histories, want)
 	}
 	write("000000010000000000000003", 1<<20+1)
 	if _, _, err := wal.ListDir(dir, 1<<20); err == nil {

@@ -40,6 +40,13 @@ func (w *writer) filler(size int) (start, end pg.LSN) {
 	return w.add(wal.Record{Info: 0x20, Main: waltest.FillerMain(size)})
 }
 
+// fillTo adds fillers of one size until the WAL has at least so many bytes.
+func (w *writer) fillTo(total, size int) {
+	for len(w.Bytes()) < total {
+		w.filler(size)
+	}
+}
+
 // fillPage is Builder.FillPage, remembered.
 func (w *writer) fillPage(room int) {
 	for w.Room() != room {

@@ -80,11 +80,7 @@ func TestRewriteRealRecords(t *testing.T) {
 		unpacked, withZstd, withLZ4, withPGLZ14, withPGLZ18, {16, workload.TPCB, pglz, nil, wal.PGLZ, few}, {17, workload.TPCB, pglz, nil, wal.PGLZ, few},
 	} {
 		src, size := c.load(t)
-		r, err := wal.NewReader(src, wal.ReaderOptions{SegmentSize: size})
-		if err != nil {
-			t.Fatal(err)
-		}
-		r.Find(src.Base)
+		r := atFirstRecord(t, src, size)
 		seen := map[string]bool{}
 		for {
 			rec, err := r.Next()

@@ -16,11 +16,7 @@ func BenchmarkSpool(b *testing.B) {
 	if err != nil {
 		b.Fatal(err)
 	}
-	r, err := wal.NewReader(src, wal.ReaderOptions{SegmentSize: size})
-	if err != nil {
-		b.Fatal(err)
-	}
-	r.Find(src.Base)
+	r := atFirstRecord(b, src, size)
 	for err == nil {
 		_, err = r.Next()
 	}

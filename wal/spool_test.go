@@ -212,11 +212,7 @@ func TestSpoolShowsItsDurablePart(t *testing.T) {
 	w := spoolWAL(rnd, 4<<20)
 	fs := vfs.NewCrashableMem()
 	s := openSpool(t, spoolOptions(w, fs))
-	r, err := wal.NewReader(s.DurableWAL(), wal.ReaderOptions{SegmentSize: s.SegmentSize(), Growing: true})
-	if err != nil {
-		t.Fatal(err)
-	}
-	r.Seek(w.Base())
+	r := newReader(t, s.DurableWAL(), wal.ReaderOptions{SegmentSize: s.SegmentSize(), Growing: true}, w.Base())
 	i := 0
 	for s.Written() < w.End() {
 		appendAll(t, s, w, min(w.End(), max(s.Written(), w.Base())+pg.LSN(1+rnd.IntN(200_000))), steps(50_000))
@@ -438,9 +434,7 @@ func TestSpoolNeverAcknowledgesInvalidWAL(t *testing.T) {
 
 func TestSpoolFindsDamage(t *testing.T) {
 	w := newWriter(waltest.Options{})
-	for len(w.Bytes()) < 3<<20+300_000 {
-		w.filler(3000)
-	}
+	w.fillTo(3<<20+300_000, 3000)
 	build := func(t *testing.T) (*vfs.MemFS, wal.SpoolOptions) {
 		fs := vfs.NewMem()
 		opts := spoolOptions(w, fs)
@@ -557,9 +551,7 @@ func TestSpoolReopenedAtItsEnd(t *testing.T) {
 
 func TestSpoolTrim(t *testing.T) {
 	w := newWriter(waltest.Options{})
-	for len(w.Bytes()) < 20<<20 {
-		w.filler(9000)
-	}
+	w.fillTo(20<<20, 9000)
 	fs := vfs.NewMem()
 	s := openSpool(t, spoolOptions(w, fs))
 	appendAll(t, s, w, w.End(), steps(1<<20))
@@ -697,9 +689,7 @@ func (k kernelFS) powerLoss(t *testing.T) vfs.FS {
 
 func TestSpoolTrustsNothingAfterAFailedFsync(t *testing.T) {
 	w := newWriter(waltest.Options{})
-	for len(w.Bytes()) < 900_000 {
-		w.filler(1000)
-	}
+	w.fillTo(900_000, 1000)
 	kernel := kernelFS{vfs.NewMem(), new(atomic.Bool), map[string]*kernelPages{}}
 	s := openSpool(t, spoolOptions(w, kernel))
 	appendAll(t, s, w, w.lastEnd(w.Base()+400_000), steps(50_000))

@@ -26,8 +26,7 @@ func TestServerAway(t *testing.T) {
 		opt.Advance = func(context.Context, pg.LSN) error { return errors.New("the server is away") }
 		run(t, opt, s, func(a *archive.Archiver) {
 			s.grow(b.End())
-			time.Sleep(2 * opt.Every)
-			synctest.Wait()
+			synctest.Sleep(2 * opt.Every)
 			if st := a.Status(); st.End != b.End() || st.Err != nil {
 				t.Errorf("%+v", st)
 			}
@@ -42,11 +41,7 @@ func TestEveryGapHasItsTime(t *testing.T) {
 		b := someWAL(rnd, 3<<20)
 		s, m := newSpool(b), storetest.NewMemory()
 		opt := options(t, m, b)
-		run(t, opt, s, func(*archive.Archiver) {
-			s.grow(b.Base() + 3<<19)
-			time.Sleep(2 * opt.Every)
-			synctest.Wait()
-		})
+		archiveUpTo(t, opt, s, b.Base()+3<<19)
 		other := newSpool(b)
 		other.grow(b.End())
 		away := 0
@@ -63,8 +58,7 @@ func TestEveryGapHasItsTime(t *testing.T) {
 			ctx, cancel := context.WithCancel(t.Context())
 			done := make(chan error, 1)
 			go func() { done <- a.Run(ctx, s) }()
-			time.Sleep(time.Minute)
-			synctest.Wait()
+			synctest.Sleep(time.Minute)
 			if st := a.Status(); len(st.Gaps) != 0 || st.End != s.Durable() {
 				t.Errorf("%+v", st)
 			}
@@ -90,25 +84,19 @@ func TestGapIsFilledLater(t *testing.T) {
 		b := someWAL(rand.New(rand.NewPCG(10, 1)), 6<<20)
 		s, m := newSpool(b), storetest.NewMemory()
 		opt := options(t, m, b)
-		run(t, opt, s, func(*archive.Archiver) {
-			s.grow(b.Base() + 3<<19)
-			time.Sleep(2 * opt.Every)
-			synctest.Wait()
-		})
+		archiveUpTo(t, opt, s, b.Base()+3<<19)
 		late := newSpool(b)
 		late.first = b.Base() + 4<<20
 		late.grow(b.End())
 		run(t, opt, late, func(a *archive.Archiver) {
-			time.Sleep(2 * opt.Every)
-			synctest.Wait()
+			synctest.Sleep(2 * opt.Every)
 			if st := a.Status(); len(st.Gaps) != 1 {
 				t.Fatalf("no gap was made: %+v", st)
 			}
 		})
 		s.grow(b.End())
 		run(t, opt, s, func(a *archive.Archiver) {
-			time.Sleep(2 * opt.Every)
-			synctest.Wait()
+			synctest.Sleep(2 * opt.Every)
 			if st := a.Status(); len(st.Gaps) != 0 || st.Begin != b.Base() || st.End != b.End() || st.Err != nil {
 				t.Errorf("%+v", st)
 			}
@@ -126,8 +114,7 @@ func TestHurry(t *testing.T) {
 			opt := options(t, storetest.NewMemory(), b)
 			run(t, opt, s, func(a *archive.Archiver) {
 				s.grow(b.Base() + 1<<19)
-				time.Sleep(2 * opt.Every)
-				synctest.Wait()
+				synctest.Sleep(2 * opt.Every)
 				s.grow(b.End())
 				a.Hurry()
 				synctest.Wait()
@@ -151,14 +138,10 @@ func TestScrubWhileArchiving(t *testing.T) {
 		run(t, opt, s, func(*archive.Archiver) {
 			for _, at := range []pg.LSN{3<<19 - 5000, 3<<19 + 5000, 3 << 20} {
 				if at == 3<<20 {
-					var err error
-					if inv, err = archive.List(t.Context(), m, opt.ID); err != nil {
-						t.Fatal(err)
-					}
+					inv = inventory(t, m, opt.ID)
 				}
 				s.grow(b.Base() + at)
-				time.Sleep(2 * opt.Every)
-				synctest.Wait()
+				synctest.Sleep(2 * opt.Every)
 			}
 		})
 		collectPieces(t, opt, time.Now())
@@ -177,9 +160,7 @@ func TestScrubWhileArchiving(t *testing.T) {
 			t.Errorf("WAL that was collected: %v, %v", bad, err)
 		}
 		// A segment that is gone and was needed is.
-		if inv, err = archive.List(t.Context(), m, opt.ID); err != nil {
-			t.Fatal(err)
-		}
+		inv = inventory(t, m, opt.ID)
 		var last string
 		if err := m.List(t.Context(), "", func(i store.Info) error {
 			if strings.HasSuffix(i.Name, "00000003") {

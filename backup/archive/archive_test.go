@@ -110,13 +110,28 @@ func run(t *testing.T, opt archive.Options, s *spool, fn func(a *archive.Archive
 	return <-done
 }
 
-// readBack reads a history out of the store and holds it against what was written.
-func readBack(t *testing.T, s store.Store, opt archive.Options, b *waltest.Builder, from, to pg.LSN) {
+// archiveUpTo lets the spool grow, and archives until all of it was due.
+func archiveUpTo(t *testing.T, opt archive.Options, s *spool, end pg.LSN) {
 	t.Helper()
-	inv, err := archive.List(t.Context(), s, opt.ID)
+	run(t, opt, s, func(*archive.Archiver) {
+		s.grow(end)
+		synctest.Sleep(2 * opt.Every)
+	})
+}
+
+func inventory(t *testing.T, s store.Store, id archive.ID) *archive.Inventory {
+	t.Helper()
+	inv, err := archive.List(t.Context(), s, id)
 	if err != nil {
 		t.Fatal(err)
 	}
+	return inv
+}
+
+// readBack reads a history out of the store and holds it against what was written.
+func readBack(t *testing.T, s store.Store, opt archive.Options, b *waltest.Builder, from, to pg.LSN) {
+	t.Helper()
+	inv := inventory(t, s, opt.ID)
 	if end := inv.End(opt.History, from); end != to {
 		t.Fatalf("the archive ends at %s, want %s; gaps %v", end, to, inv.Gaps(opt.History.Timeline, from))
 	}
@@ -176,8 +191,7 @@ func TestArchive(t *testing.T) {
 			if st := a.Status(); st.End != b.Base() || st.Lag() != uint64(first-b.Base()) {
 				t.Errorf("before its time: %+v", st)
 			}
-			time.Sleep(opt.Every)
-			synctest.Wait()
+			synctest.Sleep(opt.Every)
 			if st := a.Status(); st.End != first || st.Pieces != 1 || st.Lag() != 0 {
 				t.Errorf("after its time: %+v", st)
 			}
@@ -187,8 +201,7 @@ func TestArchive(t *testing.T) {
 			if st := a.Status(); st.End != b.Base()+4<<20 || st.Segments != 4 || st.Pieces != 1 || st.Gaps != nil {
 				t.Errorf("whole segments go at once: %+v", st)
 			}
-			time.Sleep(opt.Every)
-			synctest.Wait()
+			synctest.Sleep(opt.Every)
 			readBack(t, m, opt, b, b.Base(), b.End())
 		})
 		for i := range ends {
@@ -206,8 +219,7 @@ func TestArchive(t *testing.T) {
 		addWAL(rnd, b, 2<<20)
 		run(t, opt, s, func(a *archive.Archiver) {
 			s.grow(b.End())
-			time.Sleep(2 * opt.Every)
-			synctest.Wait()
+			synctest.Sleep(2 * opt.Every)
 			if st := a.Status(); st.Segments != 2 || st.Begin != b.Base() || st.End != b.End() {
 				t.Errorf("the second archiver: %+v", st)
 			}
@@ -221,27 +233,19 @@ func TestGapIsTold(t *testing.T) {
 		b := someWAL(rand.New(rand.NewPCG(2, 1)), 6<<20)
 		s, m := newSpool(b), storetest.NewMemory()
 		opt := options(t, m, b)
-		run(t, opt, s, func(*archive.Archiver) {
-			s.grow(b.Base() + 3<<19)
-			time.Sleep(2 * opt.Every)
-			synctest.Wait()
-		})
+		archiveUpTo(t, opt, s, b.Base()+3<<19)
 		s.first = b.Base() + 3<<20
 		s.grow(b.End())
 		want := archive.Gap{Timeline: 1, Begin: b.Base() + 3<<19, End: b.Base() + 3<<20}
 		for range 2 { // the next archiver finds it too
 			run(t, opt, s, func(a *archive.Archiver) {
-				time.Sleep(2 * opt.Every)
-				synctest.Wait()
+				synctest.Sleep(2 * opt.Every)
 				if st := a.Status(); len(st.Gaps) != 1 || st.Gaps[0] != want || st.Begin != s.first || st.End != b.End() {
 					t.Errorf("%+v", st)
 				}
 			})
 		}
-		inv, err := archive.List(t.Context(), m, opt.ID)
-		if err != nil {
-			t.Fatal(err)
-		}
+		inv := inventory(t, m, opt.ID)
 		if end := inv.End(opt.History, b.Base()); end != want.Begin {
 			t.Errorf("the archive is read up to %s, beyond the gap %s", end, want)
 		}
@@ -254,11 +258,7 @@ func TestOthersFillGaps(t *testing.T) {
 		b := someWAL(rand.New(rand.NewPCG(7, 1)), 6<<20)
 		s, m := newSpool(b), storetest.NewMemory()
 		opt := options(t, m, b)
-		run(t, opt, s, func(*archive.Archiver) {
-			s.grow(b.Base() + 3<<19)
-			time.Sleep(2 * opt.Every)
-			synctest.Wait()
-		})
+		archiveUpTo(t, opt, s, b.Base()+3<<19)
 		s.first = b.Base() + 3<<20
 		s.grow(b.End())
 		other := newSpool(b)
@@ -278,8 +278,7 @@ func TestOthersFillGaps(t *testing.T) {
 			if st := a.Status(); st.Err == nil || st.End != 0 {
 				t.Errorf("while no node answers: %+v", st)
 			}
-			time.Sleep(time.Minute)
-			synctest.Wait()
+			synctest.Sleep(time.Minute)
 			if st := a.Status(); len(st.Gaps) != 0 || st.End != b.End() || st.Err != nil {
 				t.Errorf("%+v", st)
 			}
@@ -293,19 +292,14 @@ func TestOthersFillGaps(t *testing.T) {
 		m = storetest.NewMemory()
 		opt.Store = m
 		s = newSpool(b)
-		run(t, opt, s, func(*archive.Archiver) {
-			s.grow(b.Base() + 3<<19)
-			time.Sleep(2 * opt.Every)
-			synctest.Wait()
-		})
+		archiveUpTo(t, opt, s, b.Base()+3<<19)
 		s.first = b.Base() + 3<<20
 		s.grow(b.End())
 		opt.FromPeers = func(context.Context, pg.LSN, pg.LSN) (wal.Source, func(), error) {
 			return nil, nil, errors.New("no node answers")
 		}
 		run(t, opt, s, func(a *archive.Archiver) {
-			time.Sleep(time.Hour)
-			synctest.Wait()
+			synctest.Sleep(time.Hour)
 			if st := a.Status(); len(st.Gaps) != 1 || st.End != b.End() {
 				t.Errorf("%+v", st)
 			}
@@ -326,20 +320,12 @@ func TestTimelines(t *testing.T) {
 		next.Promote(2)
 		addWAL(rnd, old, 1<<20) // the old primary wrote on
 		addWAL(rnd, next, 2<<20)
-		run(t, opt, s, func(*archive.Archiver) {
-			s.grow(old.End())
-			time.Sleep(2 * opt.Every)
-			synctest.Wait()
-		})
+		archiveUpTo(t, opt, s, old.End())
 		second := newSpool(next)
 		second.first = next.Base() + 1<<20
 		newer := opt
 		newer.History = wal.History{Timeline: 2, Parents: []wal.HistoryEntry{{Timeline: 1, Switch: at, Reason: "no recovery target specified"}}}
-		run(t, newer, second, func(*archive.Archiver) {
-			second.grow(next.End())
-			time.Sleep(2 * opt.Every)
-			synctest.Wait()
-		})
+		archiveUpTo(t, newer, second, next.End())
 		readBack(t, m, newer, next, next.Base(), next.End())
 		readBack(t, m, opt, old, old.Base(), old.End())
 		content, err := store.ReadAll(t.Context(), m, fmt.Sprintf("wal/%d/00000002.history", opt.ID.SystemID), 0, -1)
@@ -435,8 +421,7 @@ func faultAt(t *testing.T, fault storetest.Fault, at int) (reached bool) {
 		// A new archiver each time, as after a restart: its calls may fail too.
 		run(t, opt, s, func(a *archive.Archiver) {
 			s.grow(end)
-			time.Sleep(3 * time.Hour)
-			synctest.Wait()
+			synctest.Sleep(3 * time.Hour)
 			if st := a.Status(); st.End != end || st.Err != nil {
 				t.Fatalf("step %d: %+v", i, st)
 			}
@@ -451,20 +436,13 @@ func TestCorruptObjectsAreRefused(t *testing.T) {
 		b := someWAL(rand.New(rand.NewPCG(5, 1)), 3<<19)
 		s, m := newSpool(b), storetest.NewMemory()
 		opt := options(t, m, b)
-		run(t, opt, s, func(*archive.Archiver) {
-			s.grow(b.End())
-			time.Sleep(2 * opt.Every)
-			synctest.Wait()
-		})
-		inv, err := archive.List(t.Context(), m, opt.ID)
-		if err != nil {
-			t.Fatal(err)
-		}
+		archiveUpTo(t, opt, s, b.End())
+		inv := inventory(t, m, opt.ID)
 		if bad, err := inv.Scrub(t.Context(), m); err != nil || len(bad) != 0 {
 			t.Errorf("scrub of what is whole: %v, %v", bad, err)
 		}
 		rnd := rand.New(rand.NewPCG(5, 2))
-		err = m.List(t.Context(), "", func(i store.Info) error {
+		err := m.List(t.Context(), "", func(i store.Info) error {
 			for range 20 {
 				at := rnd.Int64N(i.Size)
 				m.Flip(i.Name, at)

@@ -42,20 +42,28 @@ func TestBeforeKeepsTheLastByte(t *testing.T) {
 	}
 }
 
-// The period counts back from the newest object, and a late upload keeps everything after it.
-func TestKeptFrom(t *testing.T) {
-	const day = 24 * time.Hour
+const day = 24 * time.Hour
+
+// segmentsAged returns an archive with consecutive segments of these ages.
+func segmentsAged(t *testing.T, ages ...time.Duration) (store.Store, ID) {
+	t.Helper()
 	dir, id := t.TempDir(), ID{SystemID: 7, SegmentSize: wal.MinSegmentSize}
 	s, err := store.Open(t.Context(), "file://"+dir)
 	if err != nil {
 		t.Fatal(err)
 	}
-	for number, age := range []time.Duration{110 * day, 105 * day, 109 * day, 103 * day, 100 * day} {
+	for number, age := range ages {
 		name, at := id.segmentName(1, uint64(number)), time.Now().Add(-age)
 		if err := errors.Join(s.Put(t.Context(), name, store.Bytes([]byte("x"))), os.Chtimes(filepath.Join(dir, name), at, at)); err != nil {
 			t.Fatal(err)
 		}
 	}
+	return s, id
+}
+
+// The period counts back from the newest object, and a late upload keeps everything after it.
+func TestKeptFrom(t *testing.T) {
+	s, id := segmentsAged(t, 110*day, 105*day, 109*day, 103*day, 100*day)
 	for period, want := range map[time.Duration]uint64{time.Hour: 4, 4 * day: 3, 7 * day: 1, 30 * day: 0} {
 		if got, err := KeptFrom(t.Context(), s, id, period); err != nil || got != id.SegmentSize.Start(want) {
 			t.Errorf("%s: from %s, %v; want segment %d", period, got, err, want)
@@ -65,18 +73,7 @@ func TestKeptFrom(t *testing.T) {
 
 // An object that is dated in the future does not make the others expire.
 func TestKeptFromWithAClockAhead(t *testing.T) {
-	const day = 24 * time.Hour
-	dir, id := t.TempDir(), ID{SystemID: 7, SegmentSize: wal.MinSegmentSize}
-	s, err := store.Open(t.Context(), "file://"+dir)
-	if err != nil {
-		t.Fatal(err)
-	}
-	for number, age := range []time.Duration{9 * day, 5 * day, -365 * day} {
-		name, at := id.segmentName(1, uint64(number)), time.Now().Add(-age)
-		if err := errors.Join(s.Put(t.Context(), name, store.Bytes([]byte("x"))), os.Chtimes(filepath.Join(dir, name), at, at)); err != nil {
-			t.Fatal(err)
-		}
-	}
+	s, id := segmentsAged(t, 9*day, 5*day, -365*day)
 	if got, err := KeptFrom(t.Context(), s, id, 7*day); err != nil || got != id.SegmentSize.Start(1) {
 		t.Errorf("kept from %s, %v; want segment 1", got, err)
 	}

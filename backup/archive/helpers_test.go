@@ -113,8 +113,7 @@ func TestHelpersDoNotDelayTheArchive(t *testing.T) {
 				run(t, opt, s, func(a *archive.Archiver) {
 					for second := range pg.LSN(60) {
 						s.grow(min(b.End(), b.Base()+(second+1)*perSecond))
-						time.Sleep(time.Second)
-						synctest.Wait()
+						synctest.Sleep(time.Second)
 						if second < 10 {
 							continue
 						}

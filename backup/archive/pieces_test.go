@@ -18,8 +18,7 @@ const manyPieces = 200
 func trickle(s *spool, opt archive.Options) {
 	for i := range pg.LSN(manyPieces) {
 		s.grow(s.b.Base() + 1000*(i+1))
-		time.Sleep(opt.Every)
-		synctest.Wait()
+		synctest.Sleep(opt.Every)
 	}
 }
 

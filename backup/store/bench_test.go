@@ -12,14 +12,7 @@ import (
 // BenchmarkEncryption tells what encryption costs a core: each object is written to memory, and read back.
 func BenchmarkEncryption(b *testing.B) {
 	body := bytes.Repeat([]byte("0123456789abcdef"), 4<<20/16)
-	path := b.TempDir() + "/keys"
-	if err := store.AddKey(path, "a"); err != nil {
-		b.Fatal(err)
-	}
-	keys, err := store.ReadKeys(path)
-	if err != nil {
-		b.Fatal(err)
-	}
+	keys := keyFile(b, line("a", 1))
 	for name, s := range map[string]store.Store{"plain": storetest.NewMemory(), "encrypted": store.Encrypt(storetest.NewMemory(), keys)} {
 		b.Run("put/"+name, func(b *testing.B) {
 			b.SetBytes(int64(len(body)))

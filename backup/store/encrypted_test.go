@@ -28,7 +28,7 @@ func line(name string, secret byte) string {
 }
 
 // keyFile reads keys from a file with these lines.
-func keyFile(t *testing.T, lines ...string) store.Keys {
+func keyFile(t testing.TB, lines ...string) store.Keys {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "keys")
 	if err := os.WriteFile(path, []byte(strings.Join(lines, "")), 0o600); err != nil {

@@ -33,11 +33,7 @@ func openServed(t *testing.T, serve func(w http.ResponseWriter, r *http.Request,
 		serve(w, r, requests.Add(1))
 	}))
 	t.Cleanup(server.Close)
-	s, err := store.OpenS3(t.Context(), store.S3Options{Bucket: "b", Endpoint: server.URL, PathStyle: true, Backoff: time.Millisecond})
-	if err != nil {
-		t.Fatal(err)
-	}
-	return s
+	return openS3(t, store.S3Options{Bucket: "b", Endpoint: server.URL, PathStyle: true, Backoff: time.Millisecond})
 }
 
 // serveCut answers with the requested part of an object, but ends the connection after limit bytes.

@@ -46,34 +46,34 @@ func open(t *testing.T, url string) store.Store {
 
 func TestFile(t *testing.T) { conform(t, open(t, "file://"+filepath.Join(t.TempDir(), "a", "b"))) }
 
+func openS3(t *testing.T, opt store.S3Options) *store.S3 {
+	t.Helper()
+	s, err := store.OpenS3(t.Context(), opt)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return s
+}
+
 func TestMemory(t *testing.T) { conform(t, storetest.NewMemory()) }
 
 func TestS3(t *testing.T) {
 	s := s3Server(t)
 	opt := store.S3Options{Bucket: "test", Prefix: "some/place/", Endpoint: s.Endpoint(), PathStyle: true, PartSize: 5 << 20}
-	st, err := store.OpenS3(t.Context(), opt)
-	if err != nil {
-		t.Fatal(err)
-	}
+	st := openS3(t, opt)
 	conform(t, st)
 	opt.Prefix = "encrypted/"
-	if st, err = store.OpenS3(t.Context(), opt); err != nil {
-		t.Fatal(err)
-	}
+	st = openS3(t, opt)
 	conform(t, store.Encrypt(st, keyFile(t, line("a", 1))))
 	opt.Bucket = "absent"
-	if st, err = store.OpenS3(t.Context(), opt); err != nil {
-		t.Fatal(err)
-	}
+	st = openS3(t, opt)
 	// A bucket that isn't there must not look like an object that isn't: an inventory would take everything for lost.
 	if err := st.Put(t.Context(), "a", store.Bytes(nil)); err == nil || errors.Is(err, store.ErrNotExist) {
 		t.Errorf("put into an absent bucket: %v", err)
 	}
 	t.Setenv("AWS_SECRET_ACCESS_KEY", "wrong")
 	opt.Bucket = "test"
-	if st, err = store.OpenS3(t.Context(), opt); err != nil {
-		t.Fatal(err)
-	}
+	st = openS3(t, opt)
 	for what, err := range map[string]error{
 		"put": st.Put(t.Context(), "x", store.Bytes(nil)), "stat": fail2(st.Stat(t.Context(), "x")), "get": fail2(st.Get(t.Context(), "x", 0, -1)),
 		"delete": st.Delete(t.Context(), "x"), "list": st.List(t.Context(), "", func(store.Info) error { return nil }),
@@ -282,10 +282,7 @@ func TestServiceFaults(t *testing.T) {
 		answer(w, r)
 	}))
 	defer server.Close()
-	s, err := store.OpenS3(t.Context(), store.S3Options{Bucket: "b", Endpoint: server.URL, PathStyle: true, Attempts: 3, Backoff: time.Millisecond})
-	if err != nil {
-		t.Fatal(err)
-	}
+	s := openS3(t, store.S3Options{Bucket: "b", Endpoint: server.URL, PathStyle: true, Attempts: 3, Backoff: time.Millisecond})
 	status := func(code int) func(http.ResponseWriter, *http.Request) {
 		return func(w http.ResponseWriter, r *http.Request) { w.WriteHeader(code) }
 	}
@@ -320,10 +317,7 @@ func TestServiceFaults(t *testing.T) {
 		w.(http.Flusher).Flush()
 		<-r.Context().Done()
 	}
-	hasty, err := store.OpenS3(t.Context(), store.S3Options{Bucket: "b", Endpoint: server.URL, PathStyle: true, Stall: 200 * time.Millisecond})
-	if err != nil {
-		t.Fatal(err)
-	}
+	hasty := openS3(t, store.S3Options{Bucket: "b", Endpoint: server.URL, PathStyle: true, Stall: 200 * time.Millisecond})
 	if _, err := store.ReadAll(t.Context(), hasty, "x", 0, -1); !errors.Is(err, store.ErrUnavailable) || !strings.Contains(err.Error(), "stopped sending data") {
 		t.Errorf("a body that stops coming: %v", err)
 	}

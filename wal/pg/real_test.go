@@ -24,7 +24,9 @@ func TestRealClusters(t *testing.T) {
 				Settings: map[string]string{"max_prepared_transactions": "7", "track_commit_timestamp": "on", "wal_log_hints": "on",
 					"max_connections": "77", "max_worker_processes": "9", "max_wal_senders": "6", "max_locks_per_transaction": "70", "wal_level": "logical"}})
 			space := s.DataDir() + ".space"
-			mkdirLike(t, s.DataDir(), space)
+			if err := s.MakeDir(space); err != nil {
+				t.Fatal(err)
+			}
 			s.MustSQL(t, "postgres", fmt.Sprintf("create tablespace ts location '%s'", space))
 			s.MustSQL(t, "postgres",
 				"create unlogged table u as select g a from generate_series(1, 1000) g",
@@ -78,14 +80,6 @@ func TestRealClusters(t *testing.T) {
 			}
 		})
 	}
-}
-
-func mkdirLike(t *testing.T, model, dir string) {
-	t.Helper()
-	if err := os.Mkdir(dir, 0o700); err != nil {
-		t.Fatal(err)
-	}
-	own(t, model, dir)
 }
 
 func readControl(t *testing.T, data string) pg.ControlFile {

@@ -58,14 +58,7 @@ func BenchmarkReceive(b *testing.B) {
 	if _, err := s.Pgbench(ctx, "-i", "-q", "-s", "20"); err != nil {
 		b.Fatal(err)
 	}
-	text, err := s.CurrentLSN(ctx)
-	if err != nil {
-		b.Fatal(err)
-	}
-	end, err := pg.ParseLSN(text)
-	if err != nil {
-		b.Fatal(err)
-	}
+	end := currentLSN(b, s)
 	first := server.SegmentSize.Floor(server.Position)
 	b.SetBytes(int64(end - first))
 	b.ReportAllocs()

@@ -282,7 +282,7 @@ func dropSlot(t *testing.T, c *stream.Conn, name string) {
 	})
 }
 
-func currentLSN(t *testing.T, s *pgtest.Server) pg.LSN {
+func currentLSN(t testing.TB, s *pgtest.Server) pg.LSN {
 	t.Helper()
 	text, err := s.CurrentLSN(t.Context())
 	if err != nil {

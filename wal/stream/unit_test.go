@@ -118,7 +118,6 @@ func TestManifest(t *testing.T) {
 	if err := sums.verify(strings.NewReader(whole)); err == nil || !strings.Contains(err.Error(), "lists 2 files, but 3") {
 		t.Fatalf("a file more: %v", err)
 	}
-	delete(sums, 0)
 	damaged := manifestSums{}
 	damaged.add("a", 3, s.crc^1)
 	damaged.add("\xff", 0, 0)
