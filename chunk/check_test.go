@@ -237,7 +237,8 @@ func TestCheckAfterPartialCollection(t *testing.T) {
 			t.Fatal(err)
 		}
 		c := &collector{s: x.s, ctx: t.Context(), b: x.s.branch(testBranch), horizon: horizon, pins: []pg.LSN{pin}, write: true,
-			opt: CollectOptions{BytesPerSecond: 1 << 40, Worth: 1e-9}, buf: make(pg.Page, pg.BlockSize)}
+			opt: CollectOptions{BytesPerSecond: 1 << 40, Worth: 1e-9}}
+		c.start()
 		for _, i := range order {
 			if err := c.ranges(branchRange(uint8(i+1), testBranch)); err != nil {
 				t.Fatal(err)

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"slices"
 	"time"
 
@@ -12,6 +13,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/sstable"
 	"github.com/cockroachdb/pebble/v2/vfs"
+	"golang.org/x/time/rate"
 
 	"everpage/cluster/placement"
 	"everpage/wal/pg"
@@ -33,7 +35,7 @@ import (
 
 // CollectOptions limits the cost of garbage collection. A zero field selects the default.
 type CollectOptions struct {
-	BytesPerSecond int64           // maximum scan rate; default 32 MiB
+	BytesPerSecond int64           // maximum scan rate; default 32 MiB, negative for none
 	Worth          float64         // fraction of a key range that must be garbage for a rewrite; default 0.25
 	Note           func(Collected) // if set, receives the running totals after each key range
 	Resume         bool            // Collect continues the lineage's unfinished pass, if there is one; see LastPass
@@ -149,7 +151,7 @@ type collector struct {
 	write   bool
 	total   Collected
 	pruner  *pruner
-	began   time.Time
+	limiter *rate.Limiter // of the bytes scanned
 
 	served     *Served // nil until the pass finds a fork that it might forget
 	forgetting forgetting
@@ -184,10 +186,17 @@ type collector struct {
 
 // start prepares for the first key range.
 func (c *collector) start() {
-	c.opt.BytesPerSecond = cmp.Or(c.opt.BytesPerSecond, 32<<20)
 	c.opt.Worth = cmp.Or(c.opt.Worth, 0.25)
-	c.began, c.buf = time.Now(), make(pg.Page, pg.BlockSize)
+	c.buf = make(pg.Page, pg.BlockSize)
 	c.pruner = c.s.newPruner(c.b.num)
+
+	limit := rate.Limit(cmp.Or(c.opt.BytesPerSecond, 32<<20))
+	if limit < 0 || !c.write {
+		limit = rate.Inf
+	}
+	// A key range is paid for after its scan and may have any size, so the bucket is unbounded and starts empty.
+	c.limiter = rate.NewLimiter(limit, math.MaxInt)
+	c.limiter.AllowN(time.Now(), math.MaxInt)
 }
 
 // pagesOf collects the pages of the complete shards, and of the complete individually owned chunks, that wanted
@@ -286,7 +295,7 @@ func (c *collector) ranges(lo, hi format.Prefix) error {
 		if c.opt.Note != nil {
 			c.opt.Note(c.total)
 		}
-		if err := c.pause(); err != nil {
+		if err := c.pause(found.Bytes); err != nil {
 			return err
 		}
 		lo = next
@@ -312,17 +321,14 @@ func (c *collector) plan(lo, hi format.Prefix) (next format.Prefix, err error) {
 	return c.measure(lo, next)
 }
 
-// pause enforces the rate limit.
-func (c *collector) pause() error {
-	due := time.Duration(float64(c.total.Bytes) / float64(c.opt.BytesPerSecond) * float64(time.Second))
-	ahead := due - time.Since(c.began)
-	if ahead <= 0 || !c.write {
+// pause enforces the rate limit after a scan of so many bytes. Unlike Limiter.WaitN, it also ends when the store closes.
+func (c *collector) pause(bytes uint64) error {
+	delay := c.limiter.ReserveN(time.Now(), int(bytes)).Delay()
+	if delay == 0 {
 		return c.ctx.Err()
 	}
-	t := time.NewTimer(ahead)
-	defer t.Stop()
 	select {
-	case <-t.C:
+	case <-time.After(delay):
 		return nil
 	case <-c.ctx.Done():
 		return c.ctx.Err()
