@@ -25,10 +25,8 @@ type Violation struct {
 
 // Walked counts the data that Check examined.
 type Walked struct {
-	Keys     uint64
-	Versions uint64 // including duplicates
-	Bytes    uint64 // of keys and values
-	Pages    uint64 // distinct
+	Keys  uint64
+	Bytes uint64 // of keys and values
 }
 
 // Check flushes the store, scans all of it and calls report for each broken invariant. It verifies key format and
@@ -173,8 +171,7 @@ func (c *checker) visit(it iterator) {
 		c.violation(lsn, "is beyond the last LSN of its lineage, %s", high)
 	}
 	o := &openPack{}
-	n := 0
-	err = format.VersionsOf(key, v, func(*format.Prefix, pg.LSN, []byte) error { n++; return nil })
+	err = format.VersionsOf(key, v, func(*format.Prefix, pg.LSN, []byte) error { return nil })
 	if err == nil {
 		err = o.take(key, lsn, v)
 	}
@@ -182,7 +179,6 @@ func (c *checker) visit(it iterator) {
 		c.violation(lsn, "%v", err)
 		return
 	}
-	c.walked.Versions += uint64(n)
 	c.open = append(c.open, o)
 }
 
@@ -362,7 +358,6 @@ func (c *checker) endGroup() {
 	c.drain(0)
 	switch c.p.Class() {
 	case format.ClassPage:
-		c.walked.Pages++
 		c.endPage()
 	case format.ClassSize:
 		c.endSize()

@@ -14,9 +14,8 @@ import (
 
 // This file decodes the header and the footer of a layer. layer.go describes the encoding.
 
-// readLayer reads a layer's header. It upgrades the store if the layer may have compressed images, which means that the
-// exporting node learned of the new format first.
-func readLayer(s *Store, in *bufio.Reader) (l Layer, err error) {
+// readLayer reads a layer's header.
+func readLayer(in *bufio.Reader) (l Layer, err error) {
 	magic := make([]byte, len(layerMagic))
 	if _, err := io.ReadFull(in, magic); err != nil {
 		return l, fmt.Errorf("layer: %w", truncated(err))

@@ -110,7 +110,7 @@ func (im *Import) have(c *cover) Coverage {
 // ImportLayer runs a complete Import of one base layer, which must reach the local versions.
 func (s *Store) ImportLayer(ctx context.Context, r io.Reader) (Layer, error) {
 	in := bufio.NewReaderSize(r, 64<<10)
-	l, err := readLayer(s, in)
+	l, err := readLayer(in)
 	if err != nil {
 		return l, err
 	}
@@ -174,7 +174,7 @@ func (s *Store) ImportMetadata(ctx context.Context, branch uint32, parts ...io.R
 // previous ones. After an error, start a new Import.
 func (im *Import) Add(ctx context.Context, r io.Reader) (Layer, error) {
 	in := bufio.NewReaderSize(r, 64<<10)
-	l, err := readLayer(im.s, in)
+	l, err := readLayer(in)
 	if err != nil {
 		return l, err
 	}

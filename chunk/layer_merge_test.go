@@ -181,12 +181,13 @@ func TestMergedBaseKeepsOnlyWhatIsRead(t *testing.T) {
 		}
 		var got []pg.LSN
 		f := k.merge(0, len(k.layers))
-		err := f.Walk(t.Context(), func(_ pg.PageKey, lsn pg.LSN, _ int) error {
-			got = append(got, lsn)
-			return nil
+		in := &mergeInput{file: f}
+		in.read(t.Context(), func(struct{}) bool {
+			got = append(got, in.version.lsn)
+			return in.page == s.pagePrefix(testBranch, key)
 		})
-		if err != nil || !slices.Equal(got, c.want) || f.Lo != c.horizon || !slices.Equal(f.Leased, c.pins) {
-			t.Errorf("horizon %d, pins %d: versions %d from %d with pins %d, %v; want %d", c.horizon, c.pins, got, f.Lo, f.Leased, err, c.want)
+		if in.err != nil || !slices.Equal(got, c.want) || f.Lo != c.horizon || !slices.Equal(f.Leased, c.pins) {
+			t.Errorf("horizon %d, pins %d: versions %d from %d with pins %d, %v; want %d", c.horizon, c.pins, got, f.Lo, f.Leased, in.err, c.want)
 		}
 	}
 }

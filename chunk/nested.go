@@ -28,7 +28,7 @@ const metaNested redo.MetaKind = 128
 
 // nest records the depth of the copy at the writer's LSN, and reports whether the copy needs images.
 func (w *Writer) nest(from, to redo.DatabaseDir) (flat bool, err error) {
-	value, _, err := w.metaBefore(metaNested, [2]uint32{from.Spc, from.DB})
+	value, err := w.metaBefore(metaNested, [2]uint32{from.Spc, from.DB})
 	if err != nil {
 		return false, err
 	}

@@ -498,8 +498,6 @@ type Stats struct {
 	CacheHits       int64 // of the block cache, for all stores that share it
 	CacheMisses     int64
 	ReadAmp         int    // tables that a read may have to consult
-	Compacting      int64  // compactions in progress
-	DebtBytes       uint64 // estimated compaction debt
 	Written         uint64 // bytes written by flushes and compactions
 	WriteErr        error  // error of the last flush attempt, or nil
 }
@@ -522,7 +520,7 @@ func (s *Store) Stats() Stats {
 	st.DiskBytes = m.DiskSpaceUsage()
 	st.Passing = m.Table.Local.ObsoleteSize + m.Table.Local.ZombieSize + uint64(max(m.Compact.InProgressBytes, 0))
 	st.CacheHits, st.CacheMisses = m.BlockCache.Hits, m.BlockCache.Misses
-	st.ReadAmp, st.Compacting, st.DebtBytes = m.ReadAmp(), m.Compact.NumInProgress, m.Compact.EstimatedDebt
+	st.ReadAmp = m.ReadAmp()
 	t := m.Total()
 	st.Tables = t.TablesCount
 	st.Written = t.TableBytesIngested + t.TableBytesCompacted + t.TableBytesFlushed

@@ -92,7 +92,7 @@ func ExportUnsharded(ctx context.Context, s *Store, branch uint32, after pg.LSN,
 // versions beyond the readable LSN.
 func ImportUnsharded(ctx context.Context, s *Store, branch uint32, r io.Reader) error {
 	in := bufio.NewReaderSize(r, 64<<10)
-	l, err := readLayer(s, in)
+	l, err := readLayer(in)
 	if err != nil {
 		return err
 	}

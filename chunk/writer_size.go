@@ -293,12 +293,9 @@ func (w *Writer) CopyDatabase(from, to redo.DatabaseDir, lsn pg.LSN) error {
 	binary.LittleEndian.PutUint32(w.stage(&p, 1, copyBody), to.Spc)
 	binary.LittleEndian.PutUint32(w.heldBuf[len(w.heldBuf)-4:], to.DB)
 	for _, kind := range directoryMeta {
-		value, ok, err := w.metaBefore(kind, [2]uint32{from.Spc, from.DB})
+		value, err := w.metaBefore(kind, [2]uint32{from.Spc, from.DB})
 		if err != nil {
 			return err
-		}
-		if !ok {
-			value = nil
 		}
 		if err := w.Meta(kind, [2]uint32{to.Spc, to.DB}, lsn, value); err != nil {
 			return err
@@ -326,25 +323,25 @@ func (r *reader) copies(branch, spc, db uint32) (list []pg.LSN, err error) {
 	}
 }
 
-// metaBefore returns a metadata object's value just before the writer's LSN.
-func (w *Writer) metaBefore(kind redo.MetaKind, id [2]uint32) (value []byte, ok bool, err error) {
+// metaBefore returns a metadata object's value just before the writer's LSN, or nil if it does not exist then.
+func (w *Writer) metaBefore(kind redo.MetaKind, id [2]uint32) ([]byte, error) {
 	if err := w.gathered(); err != nil {
-		return nil, false, err
+		return nil, err
 	}
 	r, err := w.s.reader()
 	if err != nil {
-		return nil, false, w.fail(err)
+		return nil, w.fail(err)
 	}
 	defer r.release()
 	p := metaPrefix(w.b.num, kind, id)
 	v, ok, err := r.newest(&p, w.lsn-1)
 	if err != nil {
-		return nil, false, w.fail(err)
+		return nil, w.fail(err)
 	}
 	if !ok || v.value[0] != metaSet {
-		return nil, false, nil
+		return nil, nil
 	}
-	return append([]byte{}, format.Body(v.value)...), true, nil
+	return append([]byte{}, format.Body(v.value)...), nil
 }
 
 // DropDatabase drops every fork in the directory, its relation map and PG_VERSION.

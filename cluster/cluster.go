@@ -185,7 +185,6 @@ func Start(ctx context.Context, cfg Config) (_ *Cluster, err error) {
 		return nil, fmt.Errorf("%s; %s", c.id.Excluded, rejoinRemedy)
 	}
 	c.membership, c.endMembership = context.WithCancelCause(context.Background())
-	c.cfg = cfg
 	cached, err := loadCache(cfg.Dir)
 	if err != nil {
 		return nil, err

@@ -135,7 +135,7 @@ func (c *Cluster) propose(ctx context.Context, entry []byte) (Outcome, error) {
 // try proposes once, here or at the leader.
 func (c *Cluster) try(ctx context.Context, entry []byte, forwarded bool) (Outcome, error) {
 	o, err := c.enterLog(ctx, entry)
-	if err == nil || !errors.Is(err, raft.ErrNotLeader) || forwarded {
+	if !errors.Is(err, raft.ErrNotLeader) || forwarded {
 		return o, err
 	}
 	leader := c.raft.Leader()

@@ -72,8 +72,7 @@ func (m *Minute) Reset(number int64, from pg.LSN, whole bool) {
 		m.index, m.Relations = nil, nil
 	}
 	clear(m.index)
-	clear(m.near[:])
-	*m = Minute{Number: number, From: from, Whole: whole, Kinds: m.Kinds[:0], Relations: m.Relations[:0], index: m.index, near: m.near}
+	*m = Minute{Number: number, From: from, Whole: whole, Kinds: m.Kinds[:0], Relations: m.Relations[:0], index: m.index}
 }
 
 // Record counts a record.

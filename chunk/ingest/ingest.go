@@ -44,9 +44,7 @@ type Options struct {
 	// Sample is called after a commit with the first few pages that each record type changed. Reading them shows
 	// whether redo supports the type.
 	Sample func([]Sample)
-	// Loss is called for each kind of loss that a commit after Progress.Resume causes.
-	Loss func(Loss)
-	// LossAt is like Loss, and also receives the end of the commit record.
+	// LossAt is called for each kind of loss that a commit after Progress.Resume causes, with the end of its record.
 	LossAt func(Loss, pg.LSN)
 	// Extract replaces redo.Plain and redo.Extract. Verification uses it to inject faults.
 	Extract func(rec *wal.Record, st *redo.ControlState, ch *redo.Changes) error
@@ -252,9 +250,6 @@ func (p *Pipeline) commit(readable, position pg.LSN) error {
 }
 
 func (p *Pipeline) reportLoss(l Loss) {
-	if p.opts.Loss != nil {
-		p.opts.Loss(l)
-	}
 	if p.opts.LossAt != nil {
 		p.opts.LossAt(l, p.end)
 	}

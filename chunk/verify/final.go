@@ -254,8 +254,6 @@ func (f *final) block(key pg.PageKey, size uint32, theirs pg.Page) error {
 	case bytes.Equal(ours, theirs):
 		f.rep.Identical++
 		return nil
-	case theirs.IsZero() && ours.IsZero():
-		return nil
 	case theirs.IsZero() && key.Block >= size, ours.IsZero() && theirs.IsNew():
 		f.rep.Tolerated[tolZero]++
 		return nil

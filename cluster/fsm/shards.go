@@ -63,15 +63,15 @@ func (s *State) replicaReady(c *command.ReplicaReady) error {
 	if i < 0 || len(a.Full()) < l.Want() {
 		return nil
 	}
-	return s.take(l.Remove(c.Place(), 0, a.Replicas[i].Node, false))
+	return s.take(l.Remove(c.Place(), 0, a.Replicas[i].Node))
 }
 
 func (s *State) dropReplica(c *command.DropReplica) error {
-	return s.take(s.Layout().Remove(c.Place(), c.Epoch, c.Node, false))
+	return s.take(s.Layout().Remove(c.Place(), c.Epoch, c.Node))
 }
 
 func (s *State) cancelRemoval(c *command.CancelRemoval) error {
-	return s.take(s.Layout().Leave(c.Place(), c.Epoch, c.Node, true))
+	return s.take(s.Layout().Stay(c.Place(), c.Epoch, c.Node))
 }
 
 // loseReplica has a replica join again.

@@ -8,7 +8,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"log"
 	"log/slog"
 	"net"
@@ -66,7 +65,6 @@ type Member struct {
 type gossip interface {
 	Join(addresses []string) (int, error)
 	LocalNode() *memberlist.Node
-	Leave(timeout time.Duration) error
 	Shutdown() error
 }
 
@@ -240,16 +238,12 @@ func (m *Members) Changed() <-chan struct{} {
 	return m.changed
 }
 
-// Close stops gossiping without notifying the others, which detect it as a failure. To leave permanently, call Leave
-// first.
+// Close stops gossiping without notifying the others, which detect it as a failure.
 func (m *Members) Close() error {
 	err := m.list.Shutdown()
 	m.out.close()
 	return err
 }
-
-// Leave announces that this node is leaving.
-func (m *Members) Leave(timeout time.Duration) error { return m.list.Leave(timeout) }
 
 func (m *Members) seen(n *memberlist.Node, isAlive bool) {
 	meta, err := decode(n)
@@ -344,5 +338,3 @@ func (w *writer) Write(p []byte) (int, error) {
 	w.log.Log(context.Background(), level, strings.TrimPrefix(strings.TrimPrefix(text, "[INFO] "), "[DEBUG] "))
 	return len(p), nil
 }
-
-var _ io.Writer = (*writer)(nil)

@@ -8,17 +8,15 @@ import (
 
 // Reasons for rejecting a transition. The errors that wrap them add the subject and a remedy.
 var (
-	ErrNoPlace         = errors.New("no such shard or chunk")
-	ErrNoNode          = errors.New("no such node")
-	ErrNodeState       = errors.New("the node does not accept replicas")
-	ErrPast            = errors.New("the change is for an older shard map")
-	ErrFuture          = errors.New("the change is for a newer shard map")
-	ErrHasReplica      = errors.New("the node already has a replica")
-	ErrNoReplica       = errors.New("the node has no such replica")
-	ErrLastReplica     = errors.New("it is the last complete replica")
-	ErrTooManyReplicas = errors.New("more replicas than nodes")
-	ErrHasOverride     = errors.New("the chunk already has replicas of its own")
-	ErrStillApart      = errors.New("the chunk's replicas differ from its shard's")
+	ErrNoPlace     = errors.New("no such shard or chunk")
+	ErrNoNode      = errors.New("no such node")
+	ErrNodeState   = errors.New("the node does not accept replicas")
+	ErrPast        = errors.New("the change is for an older shard map")
+	ErrFuture      = errors.New("the change is for a newer shard map")
+	ErrHasReplica  = errors.New("the node already has a replica")
+	ErrNoReplica   = errors.New("the node has no such replica")
+	ErrLastReplica = errors.New("it is the last complete replica")
+	ErrHasOverride = errors.New("the chunk already has replicas of its own")
 )
 
 func (p Place) String() string {
@@ -122,30 +120,26 @@ func (l *Layout) Lose(p Place, node string) (*Layout, error) {
 	})
 }
 
-// Leave marks a full replica for removal once enough others are full. stay clears the mark.
-func (l *Layout) Leave(p Place, epoch uint64, node string, stay bool) (*Layout, error) {
-	from, to := Full, Leaving
-	if stay {
-		from, to = to, from
-	}
+// Stay makes a leaving replica full again.
+func (l *Layout) Stay(p Place, epoch uint64, node string) (*Layout, error) {
 	return l.change(p, epoch, func(a *Assignment) error {
 		r := a.Replica(node)
-		if r == nil || r.Role != from {
-			return fmt.Errorf("node %s: %w that is %s", l.name(node), ErrNoReplica, from)
+		if r == nil || r.Role != Leaving {
+			return fmt.Errorf("node %s: %w that is %s", l.name(node), ErrNoReplica, Leaving)
 		}
-		r.Role = to
+		r.Role = Full
 		return nil
 	})
 }
 
-// Remove removes a node's replica. Removing the last complete one requires force.
-func (l *Layout) Remove(p Place, epoch uint64, node string, force bool) (*Layout, error) {
+// Remove removes a node's replica, unless it is the last complete one.
+func (l *Layout) Remove(p Place, epoch uint64, node string) (*Layout, error) {
 	return l.change(p, epoch, func(a *Assignment) error {
 		r := a.Replica(node)
 		if r == nil {
 			return fmt.Errorf("node %s: %w", l.name(node), ErrNoReplica)
 		}
-		if r.Role.Complete() && len(a.Serving()) == 1 && !force {
+		if r.Role.Complete() && len(a.Serving()) == 1 {
 			return fmt.Errorf("node %s: %w; move it to another node first", l.name(node), ErrLastReplica)
 		}
 		a.Replicas = slices.DeleteFunc(a.Replicas, func(r Replica) bool { return r.Node == node })
@@ -183,85 +177,4 @@ func (l *Layout) Split(c Chunk, epoch uint64, pinned bool) (*Layout, error) {
 	shard := next.Of(c)
 	next.Chunks = slices.Insert(slices.Clone(l.Chunks), at, Override{c, pinned, Assignment{shard.Epoch, slices.Clone(shard.Replicas)}})
 	return next, nil
-}
-
-// Unsplit returns a chunk to its shard. Each of the shard's nodes must have complete replicas of both. epoch is the
-// chunk's.
-func (l *Layout) Unsplit(c Chunk, epoch uint64) (*Layout, error) {
-	own := l.Override(c)
-	if own == nil {
-		return nil, fmt.Errorf("chunk %s: %w: it has no replicas of its own", c, ErrNoPlace)
-	}
-	s := ShardOf(c, uint32(len(l.Shards)))
-	for _, r := range l.Shards[s].Replicas {
-		if mine := own.Replica(r.Node); !r.Role.Complete() || mine == nil || !mine.Role.Complete() {
-			return nil, fmt.Errorf("chunk %s: %w: node %s does not have both the chunk and the rest of shard %d; move the chunk there first", c, ErrStillApart, l.name(r.Node), s)
-		}
-	}
-	next, err := l.change(Place{Chunk: c}, epoch, func(*Assignment) error { return nil })
-	if err != nil {
-		return nil, err
-	}
-	// The shard's epoch must pass the chunk's, so that an upload under either is told from what comes after.
-	next.Shards = slices.Clone(l.Shards)
-	next.Shards[s].Epoch = max(next.Shards[s].Epoch, own.Epoch) + 1
-	next.Chunks = slices.DeleteFunc(slices.Clone(l.Chunks), func(o Override) bool { return o.Chunk == c })
-	return next, nil
-}
-
-// SetReplicas sets the number of replicas per place. 0 means one per node, at most MaxReplicas.
-func (l *Layout) SetReplicas(n int) (*Layout, error) {
-	active := 0
-	for _, m := range l.Members {
-		if m.State == Active {
-			active++
-		}
-	}
-	if n < 0 || n > active {
-		return nil, fmt.Errorf("%d replicas with %d active nodes: %w; add nodes first, or specify 1 to %d", n, active, ErrTooManyReplicas, active)
-	}
-	next := *l
-	next.Epoch++
-	next.Replicas = n
-	return &next, nil
-}
-
-// With returns the layout with one node in another state. A node that is removed loses its replicas in the same change;
-// force allows losing the last complete ones.
-func (l *Layout) With(node string, state NodeState, force bool) (*Layout, error) {
-	m := l.Member(node)
-	if m == nil {
-		return nil, fmt.Errorf(`node %s: %w in this cluster; run "everpage node list" to see the members`, node, ErrNoNode)
-	}
-	next := *l
-	next.Epoch++
-	next.Members = slices.Clone(l.Members)
-	next.Member(node).State = state
-	if state != Removed {
-		return &next, nil
-	}
-	next.Shards, next.Chunks = slices.Clone(l.Shards), slices.Clone(l.Chunks)
-	strip := func(p Place, a *Assignment) error {
-		if a.Replica(node) == nil {
-			return nil
-		}
-		left := slices.DeleteFunc(slices.Clone(a.Replicas), func(r Replica) bool { return r.Node == node })
-		if serving := a.Serving(); !force && len(serving) == 1 && serving[0] == node {
-			return fmt.Errorf("%s: node %s: %w; drain it first", p, l.name(node), ErrLastReplica)
-		}
-		*a = Assignment{a.Epoch + 1, left}
-		return nil
-	}
-	for i := range next.Shards {
-		if err := strip(Place{Shard: Shard(i)}, &next.Shards[i]); err != nil {
-			return nil, err
-		}
-	}
-	for i := range next.Chunks {
-		if err := strip(Place{Chunk: next.Chunks[i].Chunk}, &next.Chunks[i].Assignment); err != nil {
-			return nil, err
-		}
-	}
-	next.Members = slices.DeleteFunc(next.Members, func(m Member) bool { return m.ID == node })
-	return &next, nil
 }

@@ -27,7 +27,6 @@ const (
 	Active   NodeState = "active"
 	Draining NodeState = "draining" // its replicas serve until they have moved
 	Dead     NodeState = "dead"     // unreachable beyond the timeout; its replicas count as lost
-	Removed  NodeState = "removed"  // permanently removed
 )
 
 // Replica is a node that keeps a place.

@@ -55,5 +55,5 @@ func (p *planner) giveBack(pl, shard *planPlace) {
 		return
 	}
 	p.move(pl, Move{Kind: MoveUnsplit, Why: "it no longer stands out"})
-	shard.touched = true // Unsplit changes both
+	shard.touched = true // the move changes both
 }

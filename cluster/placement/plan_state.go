@@ -112,9 +112,6 @@ func (p *planner) addNodes() {
 	zones := map[string]int{}
 	active := map[int]bool{}
 	for _, m := range p.layout.Members {
-		if m.State == Removed {
-			continue
-		}
 		zone, ok := zones[m.Zone]
 		if !ok {
 			zone = len(zones)
@@ -221,8 +218,6 @@ type census struct {
 	counted int // on active nodes and not leaving
 	full    int // of those, full
 	alive   int // complete replicas on nodes that are there: active, draining, leaving
-	joining int
-	leaving int
 }
 
 func (p *planner) census(pl *planPlace) (c census) {
@@ -235,12 +230,6 @@ func (p *planner) census(pl *planPlace) (c census) {
 		}
 		if r.role.Complete() && p.nodes[r.node].state != Dead {
 			c.alive++
-		}
-		switch r.role {
-		case Joining:
-			c.joining++
-		case Leaving:
-			c.leaving++
 		}
 	}
 	return c

@@ -79,15 +79,13 @@ func TestPlanProperties(t *testing.T) {
 				l.Members = append(l.Members[:n:n], Member{ID: fmt.Sprint("n", n), Zone: fmt.Sprint("z", n%zones), State: Active})
 			default:
 				m := rapid.IntRange(0, len(l.Members)-1).Draw(t, "node")
-				must(l.With(l.Members[m].ID, rapid.SampledFrom([]NodeState{Active, Active, Draining, Dead}).Draw(t, "state"), false))
+				l.Members[m].State = rapid.SampledFrom([]NodeState{Active, Active, Draining, Dead}).Draw(t, "state")
 			}
 			for range rapid.IntRange(0, 3).Draw(t, "steps") {
 				step(func() bool { return rapid.Bool().Draw(t, "complete") })
 			}
 		}
-		if l.Members[0].State != Active {
-			must(l.With(l.Members[0].ID, Active, false))
-		}
+		l.Members[0].State = Active
 		step(func() bool { return true }) // ends what is in flight
 		for i := 0; step(func() bool { return true }) > 0; i++ {
 			if i > 40*shards+100 {

@@ -134,38 +134,31 @@ func transition(l *Layout, f []string) (*Layout, error) {
 		return l.Promote(placeNamed(f[1]), f[2], epoch)
 	case "lose":
 		return l.Lose(placeNamed(f[1]), f[2])
-	case "leave":
-		return l.Leave(placeNamed(f[1]), epoch, f[2], false)
 	case "stay":
-		return l.Leave(placeNamed(f[1]), epoch, f[2], true)
+		return l.Stay(placeNamed(f[1]), epoch, f[2])
 	case "remove":
-		return l.Remove(placeNamed(f[1]), epoch, f[2], false)
+		return l.Remove(placeNamed(f[1]), epoch, f[2])
 	case "prefer":
 		return l.Prefer(placeNamed(f[1]), epoch, f[2])
 	case "split":
 		return l.Split(chunkNamed(f[1]), epoch, len(f) > 2)
-	case "unsplit":
-		return l.Unsplit(chunkNamed(f[1]), epoch)
 	case "replicas":
-		return l.SetReplicas(int(number(f[1])))
+		l.Replicas = int(number(f[1]))
+		return l, nil
 	case "node":
-		if f[2] == "new" {
-			next := *l
-			next.Members = append(next.Members[:len(next.Members):len(next.Members)], Member{ID: f[1], Zone: f[3], State: Active})
-			return &next, nil
+		switch f[2] {
+		case "new":
+			l.Members = append(l.Members, Member{ID: f[1], Zone: f[3], State: Active})
+		case "removed":
+			removeMember(l, f[1])
+		case "silent":
+			l.Member(f[1]).State = Active
+			l.Member(f[1]).Silent = true
+		default:
+			l.Member(f[1]).State = NodeState(f[2])
+			l.Member(f[1]).Silent = false
 		}
-		if f[2] == "silent" {
-			next, err := l.With(f[1], Active, false)
-			if err == nil {
-				next.Member(f[1]).Silent = true
-			}
-			return next, err
-		}
-		next, err := l.With(f[1], NodeState(f[2]), false)
-		if err == nil && next.Member(f[1]) != nil {
-			next.Member(f[1]).Silent = false
-		}
-		return next, err
+		return l, nil
 	}
 	return nil, errors.New("no transition " + f[0])
 }

@@ -166,13 +166,8 @@ func (s *simulation) spread() float64 {
 	return worst
 }
 
-func (s *simulation) set(node string, state NodeState) {
-	s.tb.Helper()
-	next, err := s.l.With(node, state, true)
-	if err != nil {
-		s.tb.Fatal(err)
-	}
-	s.l = next
+func removeMember(l *Layout, id string) {
+	l.Members = slices.DeleteFunc(l.Members, func(m Member) bool { return m.ID == id })
 }
 
 func newSimulation(tb testing.TB, seed uint64, nodes, zones, shards, replicas int) *simulation {
@@ -243,12 +238,12 @@ func testSimulation(t *testing.T, sizes []clusterSize) {
 				}
 			}
 			lost := s.bytes()["n0003"]
-			s.set("n0003", Dead)
+			s.l.Member("n0003").State = Dead
 			s.settle()
 			if len(s.l.Members)-1 >= c.replicas { // with fewer nodes there is nowhere to go
 				report("a node is lost", lost)
 			}
-			s.set("n0003", Removed)
+			removeMember(s.l, "n0003")
 
 			zone := s.l.Members[0].Zone
 			zoned, inZone := uint64(0), uint64(1)
@@ -264,7 +259,7 @@ func testSimulation(t *testing.T, sizes []clusterSize) {
 			report("a node is added", zoned/inZone)
 
 			lost = s.bytes()["n0001"]
-			s.set("n0001", Draining)
+			s.l.Member("n0001").State = Draining
 			s.settle()
 			report("a node is drained", lost)
 		})
@@ -277,15 +272,33 @@ func (m Move) Apply(l *Layout) (*Layout, error) {
 	case MoveAdd:
 		return l.Add(m.Place, m.Epoch, m.Node, m.Replaces, Joining)
 	case MoveRemove:
-		return l.Remove(m.Place, m.Epoch, m.Node, false)
+		return l.Remove(m.Place, m.Epoch, m.Node)
 	case CancelRemoval:
-		return l.Leave(m.Place, m.Epoch, m.Node, true)
+		return l.Stay(m.Place, m.Epoch, m.Node)
 	case MovePrefer:
 		return l.Prefer(m.Place, m.Epoch, m.Node)
 	case MoveSplit:
 		return l.Split(m.Place.Chunk, m.Epoch, false)
 	case MoveUnsplit:
-		return l.Unsplit(m.Place.Chunk, m.Epoch)
+		return unsplit(l, m)
 	}
 	return nil, fmt.Errorf("unknown kind of move %q", m.Kind)
+}
+
+// unsplit returns a chunk to its shard, as package fsm does. It fails if the move was planned before the shard's nodes
+// had complete replicas of both.
+func unsplit(l *Layout, m Move) (*Layout, error) {
+	own := l.Override(m.Place.Chunk)
+	if own == nil || own.Epoch != m.Epoch {
+		return nil, fmt.Errorf("%s has no replicas of its own in epoch %d", m.Place, m.Epoch)
+	}
+	shard := &l.Shards[m.Place.Shard]
+	for _, r := range shard.Replicas {
+		if !r.Role.Complete() || !slices.Contains(own.Serving(), r.Node) {
+			return nil, fmt.Errorf("node %s does not have both %s and its shard", r.Node, m.Place)
+		}
+	}
+	shard.Epoch = max(shard.Epoch, own.Epoch) + 1
+	l.Chunks = slices.DeleteFunc(slices.Clone(l.Chunks), func(o Override) bool { return o.Chunk == m.Place.Chunk })
+	return l, nil
 }

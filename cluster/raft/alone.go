@@ -14,7 +14,7 @@ import (
 // MakeAlone makes the node the only server of the Raft log in o.Dir, which must not be open. All entries are treated as
 // committed, and change derives the new state from the result.
 func MakeAlone(o Options, change func(*fsm.State) (*fsm.State, error)) (_ *fsm.State, err error) {
-	log := &hclogger{log: o.Logger.With("part", "raft")}
+	log := newLogger(o.Logger.With("part", "raft"))
 	store, err := raftboltdb.New(raftboltdb.Options{Path: filepath.Join(o.Dir, "log.db")})
 	if err != nil {
 		return nil, fmt.Errorf("raft log in %s: %w", o.Dir, err)

@@ -28,7 +28,7 @@ func startLeader(t *testing.T) (*Raft, *raft.NetworkTransport) {
 		t.Fatal(err)
 	}
 	other := raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
-		Stream: newStream(listen(), "", cluster, plain{}), MaxPool: maxPool, Timeout: time.Minute, Logger: &hclogger{log: log},
+		Stream: newStream(listen(), "", cluster, plain{}), MaxPool: maxPool, Timeout: time.Minute, Logger: newLogger(log),
 	})
 	t.Cleanup(func() {
 		other.Close()

@@ -84,7 +84,7 @@ func Start(o Options, machine *fsm.FSM) (r *Raft, err error) {
 	if err := os.MkdirAll(o.Dir, 0o700); err != nil {
 		return nil, err
 	}
-	log := &hclogger{log: o.Logger.With("part", "raft")}
+	log := newLogger(o.Logger.With("part", "raft"))
 	db, err := raftboltdb.New(raftboltdb.Options{Path: filepath.Join(o.Dir, "log.db")})
 	if err != nil {
 		return nil, fmt.Errorf("raft log in %s: %w", o.Dir, err)
@@ -113,7 +113,7 @@ func Start(o Options, machine *fsm.FSM) (r *Raft, err error) {
 	stream.starting = func() bool { return machine.State().ID == "" }
 	transport := raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
 		Stream: stream, MaxPool: maxPool, Timeout: transportTimeout,
-		Logger:                &hclogger{log: ratelog.New(log.log)}, // anybody can connect
+		Logger:                newLogger(ratelog.New(log.log)), // anybody can connect
 		ServerAddressProvider: addresses{o},
 	})
 	defer func() {

@@ -29,7 +29,7 @@ func TestRefusedEntries(t *testing.T) {
 		t.Fatal(err)
 	}
 	follower := raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
-		Stream: newStream(listen(), "", cluster, plain{}), MaxPool: maxPool, Timeout: transportTimeout, Logger: &hclogger{log: log},
+		Stream: newStream(listen(), "", cluster, plain{}), MaxPool: maxPool, Timeout: transportTimeout, Logger: newLogger(log),
 	})
 	var refuse atomic.Pointer[chan struct{}] // closed when the first refusal may go out
 	held := make(chan struct{}, 1)
