@@ -82,7 +82,7 @@ func (s *Store) Fork(parent, child uint32, at pg.LSN) error {
 		if c := &cc.shards[i]; c.Owned {
 			*c = Coverage{Owned: true, Complete: true}
 		}
-		b.coverDirty[format.CoverKey{Shard: shardNumber(i)}] = true
+		b.coverDirty[format.CoverKey{Shard: placement.Shard(i)}] = true
 	}
 	for k, c := range pc.chunks { // individually owned chunks
 		if c.Owned && !pc.shard(placement.ShardOf(k, s.opt.Shards)).Owned {
@@ -147,7 +147,7 @@ func (b *branchState) cutCoverage(fork pg.LSN, shards uint32) {
 		return c
 	}
 	for i, c := range n.shards {
-		n.shards[i] = cut(format.CoverKey{Shard: shardNumber(i)}, c)
+		n.shards[i] = cut(format.CoverKey{Shard: placement.Shard(i)}, c)
 	}
 	for k, c := range n.chunks {
 		n.chunks[k] = cut(format.CoverKey{One: true, Chunk: k}, c)

@@ -2,7 +2,6 @@ package chunk
 
 import (
 	"context"
-	"encoding/json"
 	"maps"
 	"slices"
 	"sync"
@@ -198,13 +197,8 @@ func (s *Store) FirstCommitInRun(branch uint32, run ClockRun, t pg.Timestamp) (c
 
 // loadClockScans reads the cache file. After an error the index is simply scanned again.
 func (s *Store) loadClockScans() map[uint32][]ClockRun {
-	f, err := s.fs.Open(s.fs.PathJoin(s.opt.Dir, clockScansFile))
-	if err != nil {
-		return map[uint32][]ClockRun{}
-	}
-	defer f.Close()
 	var runs map[uint32][]ClockRun
-	if json.NewDecoder(f).Decode(&runs) != nil || runs == nil {
+	if !s.readHint(clockScansFile, &runs) || runs == nil {
 		return map[uint32][]ClockRun{}
 	}
 	return runs
@@ -223,11 +217,7 @@ func (s *Store) saveClockScans() {
 			saved[branch] = runsUpTo(runs, *last)
 		}
 	}
-	text, err := json.Marshal(saved)
-	if err == nil {
-		err = writeFile(s.fs, s.opt.Dir, clockScansFile, string(text))
-	}
-	if err != nil {
+	if err := s.writeHint(clockScansFile, saved); err != nil {
 		s.log.Warn("could not save the scan of commit times", "err", err)
 	}
 }

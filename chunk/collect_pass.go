@@ -1,7 +1,6 @@
 package chunk
 
 import (
-	"encoding/json"
 	"errors"
 	"maps"
 	"sync"
@@ -100,24 +99,15 @@ func (s *Store) savePass(branch uint32, record passRecord) {
 		_, exists := s.Progress(lineage)
 		return !exists
 	})
-	text, err := json.Marshal(p.byLineage)
-	if err == nil {
-		err = writeFile(s.fs, s.opt.Dir, passesFile, string(text))
-	}
-	if err != nil {
+	if err := s.writeHint(passesFile, p.byLineage); err != nil {
 		s.log.Warn("could not save the position of garbage collection", "err", err)
 	}
 }
 
 // loadPasses reads the records during Open. If they are unreadable, each lineage gets a new pass.
 func (s *Store) loadPasses() {
-	f, err := s.fs.Open(s.fs.PathJoin(s.opt.Dir, passesFile))
-	if err != nil {
-		return
-	}
-	defer f.Close()
 	var records map[uint32]passRecord
-	if err := json.NewDecoder(f).Decode(&records); err != nil {
+	if !s.readHint(passesFile, &records) {
 		return
 	}
 	// A pass uses a durable horizon, so a record with a newer one describes some other copy of the lineage.

@@ -219,9 +219,7 @@ func (c *collector) keep(p *format.Prefix) error {
 			return err
 		}
 		if all || v.lsn > c.upTo || c.keepsShrink(p, v, needs) {
-			for len(needs) > 0 && v.lsn <= needs[0] {
-				needs = needs[1:]
-			}
+			needs = dropped(needs, v.lsn)
 			if err := c.add(p, v.lsn, v.value); err != nil {
 				return err
 			}
@@ -252,7 +250,7 @@ func (c *collector) keep(p *format.Prefix) error {
 			if err := c.add(p, v.lsn, v.value); err != nil {
 				return err
 			}
-			verbatim = verbatim && !ends(v.value[0])
+			verbatim = verbatim && !isBase(v.value[0])
 		}
 		if len(needs) == 0 && !verbatim && p.Class() != format.ClassSize {
 			return nil

@@ -88,6 +88,16 @@ func (s *Store) readable(branch uint32) (pg.LSN, error) {
 	return p.Readable, nil
 }
 
+// latestReader returns the lineage's Progress.Readable, and a reader that sees all versions up to there.
+func (s *Store) latestReader(branch uint32) (*reader, pg.LSN, error) {
+	at, err := s.readable(branch)
+	if err != nil {
+		return nil, 0, err
+	}
+	r, err := s.reader()
+	return r, at, err
+}
+
 // commitAt returns the newest entry of the commit index at or below lsn.
 func (r *reader) commitAt(branch uint32, lsn pg.LSN) (e commitEntry, ok bool, err error) {
 	p := format.CommitPrefix(branch)
@@ -110,11 +120,7 @@ func (s *Store) FirstCommitAfter(branch uint32, t pg.Timestamp, orEqual bool) (c
 
 // firstCommit finds the first entry that satisfies a monotonic predicate, by binary search.
 func (s *Store) firstCommit(branch uint32, is func(e *commitEntry) bool) (c Commit, ok bool, err error) {
-	hi, err := s.readable(branch)
-	if err != nil {
-		return c, false, err
-	}
-	r, err := s.reader()
+	r, hi, err := s.latestReader(branch)
 	if err != nil {
 		return c, false, err
 	}
@@ -140,11 +146,7 @@ func (s *Store) firstCommit(branch uint32, is func(e *commitEntry) bool) (c Comm
 // CommitOfXID returns the newest commit or abort of a transaction. ok is false if the index has none, as for a
 // subtransaction that committed with its parent.
 func (s *Store) CommitOfXID(branch uint32, xid pg.TransactionID) (c Commit, ok bool, err error) {
-	hi, err := s.readable(branch)
-	if err != nil {
-		return c, false, err
-	}
-	r, err := s.reader()
+	r, hi, err := s.latestReader(branch)
 	if err != nil {
 		return c, false, err
 	}
@@ -195,11 +197,7 @@ func (r *reader) spansOf(branch uint32, xid pg.TransactionID, hi pg.LSN) ([]pg.L
 
 // Commits calls fn for each retained commit and abort that ends after the given LSN, newest first.
 func (s *Store) Commits(ctx context.Context, branch uint32, beyond pg.LSN, fn func(Commit) error) error {
-	hi, err := s.readable(branch)
-	if err != nil {
-		return err
-	}
-	r, err := s.reader()
+	r, hi, err := s.latestReader(branch)
 	if err != nil {
 		return err
 	}
@@ -223,11 +221,7 @@ func (s *Store) Commits(ctx context.Context, branch uint32, beyond pg.LSN, fn fu
 // Neighbours returns the last commit or abort that ends at or before lsn, and the first that ends after it. Each is nil
 // if there is none.
 func (s *Store) Neighbours(branch uint32, lsn pg.LSN) (before, after *Commit, err error) {
-	hi, err := s.readable(branch)
-	if err != nil {
-		return nil, nil, err
-	}
-	r, err := s.reader()
+	r, hi, err := s.latestReader(branch)
 	if err != nil {
 		return nil, nil, err
 	}

@@ -72,9 +72,6 @@ func (c *cover) chunk(chunk placement.Chunk, s placement.Shard) Coverage {
 	return c.shard(s)
 }
 
-// keeps reports whether versions of a shard's pages are stored.
-func (c *cover) keeps(s placement.Shard) bool { return c.shard(s).Owned }
-
 func (c *cover) clone(shards uint32) *cover {
 	n := &cover{rest: c.rest, shards: slices.Clone(c.shards), chunks: maps.Clone(c.chunks)}
 	if n.shards == nil {
@@ -259,8 +256,6 @@ func (s *Store) Disown(branch uint32, shards ...placement.Shard) error {
 		n.forget(k, s.opt.Shards, b.coverDirty)
 		n.shards[k] = Coverage{}
 		b.coverDirty[format.CoverKey{Shard: k}] = true
-	}
-	for _, k := range shards {
 		b.shrink(k)
 	}
 	b.cover.Store(n)
@@ -323,8 +318,6 @@ const (
 	coverSet  = 1
 	coverBody = 1 + 8 // flags and From; the pins follow
 )
-
-func shardNumber(i int) placement.Shard { return placement.Shard(i) }
 
 // pair is a key of LSN 0 with its sealed value.
 type pair struct {

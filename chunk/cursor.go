@@ -106,7 +106,7 @@ func (o *openPack) better(other *openPack) bool {
 }
 
 // endsWalk reports whether a sealed value is a base version. An empty value is not; reader.next reports it as corrupt.
-func endsWalk(sealed []byte) bool { return len(sealed) > 0 && ends(sealed[0]) }
+func endsWalk(sealed []byte) bool { return len(sealed) > 0 && isBase(sealed[0]) }
 
 // iterators pools idle readers, because opening a Pebble iterator costs more than a seek. An iterator keeps its tables
 // on disk, so the pool is emptied after each flush and compaction. mu guards all fields.

@@ -2,13 +2,13 @@ package chunk
 
 import (
 	"context"
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"slices"
 
 	"everpage/chunk/format"
 
+	"everpage/redo"
 	"everpage/wal/pg"
 )
 
@@ -114,32 +114,19 @@ func (s *Store) suspects(r *reader, branch uint32, at pg.LSN) (keys []pg.PageKey
 	for _, key := range s.redoFailures.of(branch) {
 		add(key)
 	}
-	type directory struct{ spc, db uint32 }
-	copies := map[directory][]directory{}
+	copies := map[redo.DatabaseDir][]redo.DatabaseDir{}
 	for i := 0; i < len(keys); i++ {
 		key := keys[i]
-		from := directory{key.Spc, key.DB}
+		from := redo.DatabaseDir{Spc: key.Spc, DB: key.DB}
 		to, ok := copies[from]
-		if !ok && from.spc != 0 {
-			p := format.CopyPrefix(branch, from.spc, from.db)
-			for r.seek(&p, at); ; {
-				v, ok, err := r.next()
-				if err != nil {
-					return nil, err
-				}
-				if !ok {
-					break
-				}
-				body := format.Body(v.value)
-				if len(body) != copyBody {
-					return nil, r.corrupt(&p, v.lsn, format.ErrShape)
-				}
-				to = append(to, directory{binary.LittleEndian.Uint32(body), binary.LittleEndian.Uint32(body[4:])})
+		if !ok && from.Spc != 0 {
+			if to, err = r.copyTargets(branch, from, at); err != nil {
+				return nil, err
 			}
 			copies[from] = to
 		}
 		for _, d := range to {
-			key.Spc, key.DB = d.spc, d.db
+			key.Spc, key.DB = d.Spc, d.DB
 			add(key)
 		}
 	}

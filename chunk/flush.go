@@ -134,7 +134,6 @@ func (s *Store) flush(open bool) error {
 
 // flushLoop runs the flusher. It retries after a failure as soon as a goroutine waits for a flush, or after retryEvery.
 func (s *Store) flushLoop() {
-	defer s.flusher.Done()
 	for {
 		err := s.flushInTurn()
 		if err == nil {
@@ -146,13 +145,11 @@ func (s *Store) flushLoop() {
 		s.cond.Broadcast()
 		s.mu.Unlock()
 		s.log.Error("could not write a table of the page store", "err", err)
-		t := time.NewTimer(retryEvery)
 		select {
-		case <-t.C:
+		case <-time.After(retryEvery):
 		case <-s.retry:
 		case <-s.quit:
 		}
-		t.Stop()
 	}
 }
 
@@ -247,21 +244,17 @@ func (s *Store) awaitCompactions() error {
 		if m.Levels[0].Sublevels < int32(s.sublevelLimit) || m.Compact.NumInProgress == 0 && !s.compactions.Queued() {
 			return nil
 		}
-		t := time.NewTimer(retryEvery)
 		select {
 		case <-s.compacted:
-		case <-t.C:
+		case <-time.After(retryEvery):
 		case <-s.quit:
-			t.Stop()
 			return ErrClosed
 		}
-		t.Stop()
 	}
 }
 
 // idleLoop closes the idle readers after each compaction, so that its input tables can be deleted.
 func (s *Store) idleLoop() {
-	defer s.flusher.Done()
 	for {
 		select {
 		case <-s.replaced:

@@ -128,7 +128,7 @@ func (h *historyWalk) walk(branch uint32, cover *cover, hi pg.LSN) error {
 		if !ok || v.lsn < trusted {
 			break
 		}
-		based = v.lsn <= have.From && ends(v.value[0]) // older local versions may have gaps
+		based = v.lsn <= have.From && isBase(v.value[0]) // older local versions may have gaps
 		if err := h.list(branch, v); err != nil {
 			return err
 		}
@@ -170,7 +170,7 @@ func (h *historyWalk) fetch(branch uint32, have Coverage, at pg.LSN) error {
 				return err
 			}
 		}
-		if len(fetched) > 0 && ends(fetched[len(fetched)-1].Value[0]) {
+		if len(fetched) > 0 && isBase(fetched[len(fetched)-1].Value[0]) {
 			continue
 		}
 		// The page begins here or in the parent, or it was cut off: an image layer leaves such pages out.

@@ -1,10 +1,8 @@
 package chunk
 
 import (
-	"cmp"
 	"context"
 	"errors"
-	"slices"
 
 	"everpage/chunk/format"
 	"everpage/chunk/internal/depths"
@@ -24,7 +22,7 @@ func (t *tableWriter) bound(p *format.Prefix, versions []memtable.Version) error
 	opt := &t.s.opt
 	last := len(versions) - 1
 	var d depths.Depth
-	if oldest := &versions[last]; !starts(oldest.Value.Kind()) {
+	if oldest := &versions[last]; !isBase(oldest.Value.Kind()) {
 		var ok bool
 		if d, ok = t.s.depths.Get(p); !ok {
 			var err error
@@ -35,7 +33,7 @@ func (t *tableWriter) bound(p *format.Prefix, versions []memtable.Version) error
 	}
 	for i := last; i >= 0; i-- {
 		kind := versions[i].Value.Kind()
-		if starts(kind) {
+		if isBase(kind) {
 			d = depths.Depth{}
 			if VersionKind(kind) != KindInit {
 				continue
@@ -63,8 +61,8 @@ func (t *tableWriter) bound(p *format.Prefix, versions []memtable.Version) error
 	return nil
 }
 
-// starts reports whether a version of this kind is a base version.
-func starts(kind uint8) bool {
+// isBase reports whether a version of this kind is a base version.
+func isBase(kind uint8) bool {
 	switch VersionKind(kind) {
 	case KindImage, KindInit, KindDamaged, KindMissing:
 		return true
@@ -85,12 +83,12 @@ func (t *tableWriter) below(p *format.Prefix, lsn pg.LSN) (d depths.Depth, err e
 		if err != nil {
 			return d, unlessCorrupt(err)
 		}
-		if !ok || VersionKind(v.value[0]) != KindInit && starts(v.value[0]) {
+		if !ok || VersionKind(v.value[0]) != KindInit && isBase(v.value[0]) {
 			return d, nil
 		}
 		d.Deltas++
 		d.Bytes += uint32(len(v.value))
-		if starts(v.value[0]) {
+		if isBase(v.value[0]) {
 			return d, nil
 		}
 	}
@@ -204,8 +202,4 @@ func unlessCorrupt(err error) error {
 		return nil
 	}
 	return err
-}
-
-func sortProgress(ps []branchProgress) {
-	slices.SortFunc(ps, func(x, y branchProgress) int { return cmp.Compare(x.b.num, y.b.num) })
 }

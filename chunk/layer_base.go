@@ -168,7 +168,7 @@ func (f *baseFilter) keeps(v version) bool {
 			usage.Inherited += size
 		}
 	}
-	if ends(v.value[0]) {
+	if isBase(v.value[0]) {
 		f.neededAt = 0
 	}
 	return true

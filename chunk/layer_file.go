@@ -196,7 +196,7 @@ func (f *LayerFile) PageVersions(ctx context.Context, first pg.PageKey, skip []b
 	wanted := func(p *format.Prefix) bool {
 		i := p.PageKey().Block - first.Block
 		list := out[i].List
-		return !skip[i] && (len(list) == 0 || !ends(list[len(list)-1].Value[0]))
+		return !skip[i] && (len(list) == 0 || !isBase(list[len(list)-1].Value[0]))
 	}
 	add := func(p *format.Prefix, lsn pg.LSN, sealed []byte) error {
 		if lsn > at || !wanted(p) {
@@ -209,7 +209,7 @@ func (f *LayerFile) PageVersions(ctx context.Context, first pg.PageKey, skip []b
 		all = append(all, PageVersion{lsn, slices.Clip(values[len(values)-len(sealed):])})
 		v := &out[p.PageKey().Block-first.Block]
 		v.List = slices.Clip(all[len(all)-len(v.List)-1:]) // a page's versions are adjacent
-		v.Based = v.Based || ends(sealed[0])
+		v.Based = v.Based || isBase(sealed[0])
 		return nil
 	}
 	// A scan passes through all layers for the sake of a page that has not changed. So it, too, asks the filters of a

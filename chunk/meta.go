@@ -88,11 +88,7 @@ const (
 
 // RestorePoints returns the restore points with the given name, in WAL order.
 func (s *Store) RestorePoints(branch uint32, name string) ([]RestorePoint, error) {
-	p, err := s.readable(branch)
-	if err != nil {
-		return nil, err
-	}
-	r, err := s.reader()
+	r, p, err := s.latestReader(branch)
 	if err != nil {
 		return nil, err
 	}
@@ -119,19 +115,13 @@ func (s *Store) RestorePoints(branch uint32, name string) ([]RestorePoint, error
 			})
 		}
 	}
-	for i, j := 0, len(out)-1; i < j; i, j = i+1, j-1 {
-		out[i], out[j] = out[j], out[i]
-	}
+	slices.Reverse(out)
 	return out, nil
 }
 
 // AllRestorePoints returns the newest restore point of each name, in no particular order.
 func (s *Store) AllRestorePoints(branch uint32) ([]RestorePoint, error) {
-	at, err := s.readable(branch)
-	if err != nil {
-		return nil, err
-	}
-	r, err := s.reader()
+	r, at, err := s.latestReader(branch)
 	if err != nil {
 		return nil, err
 	}

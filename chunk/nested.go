@@ -61,21 +61,12 @@ func (s *Store) nestedCopies(branch uint32) (map[redo.DatabaseDir]bool, error) {
 	}
 	nested := map[redo.DatabaseDir]bool{}
 	for _, from := range copies {
-		p := format.CopyPrefix(branch, from.Spc, from.DB)
-		r.seek(&p, ^pg.LSN(0))
-		for {
-			v, ok, err := r.next()
-			if err != nil {
-				return nil, err
-			}
-			if !ok {
-				break
-			}
-			to := format.Body(v.value)
-			if len(to) != copyBody {
-				return nil, r.corrupt(&p, v.lsn, format.ErrShape)
-			}
-			nested[redo.DatabaseDir{Spc: binary.LittleEndian.Uint32(to), DB: binary.LittleEndian.Uint32(to[4:])}] = true
+		targets, err := r.copyTargets(branch, from, ^pg.LSN(0))
+		if err != nil {
+			return nil, err
+		}
+		for _, to := range targets {
+			nested[to] = true
 		}
 	}
 	return nested, nil

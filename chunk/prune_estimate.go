@@ -144,12 +144,8 @@ func countIndependent(ctx context.Context, s *Store, l Retained, at pg.LSN) ([]i
 func countCut(ctx context.Context, own *reader, l Retained, at pg.LSN, pages []int64) error {
 	var shrunk []pg.RelFork
 	lo, hi := branchRange(format.ClassSize, l.Branch)
-	err := own.each(lo, hi, at, func(p *format.Prefix, v version) error {
-		e, err := getSize(v.lsn, v.value)
-		if err != nil {
-			return own.corrupt(p, v.lsn, err)
-		}
-		if fork := p.PageKey().RelFork; fork.Spc != 0 && e.lastShrink() > l.Fork {
+	err := own.eachSize(lo, hi, at, func(fork pg.RelFork, e sizeEntry) error {
+		if fork.Spc != 0 && e.lastShrink() > l.Fork {
 			shrunk = append(shrunk, fork)
 		}
 		return ctx.Err()

@@ -1,7 +1,6 @@
 package chunk
 
 import (
-	"encoding/json"
 	"maps"
 	"slices"
 	"sync"
@@ -59,11 +58,7 @@ func (s *Store) writeRedoFailures() {
 		return
 	}
 	b.saved = time.Now()
-	text, err := json.Marshal(slices.Collect(maps.Keys(b.pages)))
-	if err == nil {
-		err = writeFile(s.fs, s.opt.Dir, redoFailuresFile, string(text))
-	}
-	if err != nil {
+	if err := s.writeHint(redoFailuresFile, slices.Collect(maps.Keys(b.pages))); err != nil {
 		s.log.Warn("could not save the list of unreadable pages", "err", err)
 		return
 	}
@@ -79,13 +74,8 @@ func (s *Store) saveRedoFailures() {
 
 // loadRedoFailures loads the list during Open. It ignores errors, since reads will find the pages again.
 func (s *Store) loadRedoFailures() {
-	f, err := s.fs.Open(s.fs.PathJoin(s.opt.Dir, redoFailuresFile))
-	if err != nil {
-		return
-	}
-	defer f.Close()
 	var list []redoFailure
-	if json.NewDecoder(f).Decode(&list) != nil {
+	if !s.readHint(redoFailuresFile, &list) {
 		return
 	}
 	s.redoFailures.pages = map[redoFailure]struct{}{}

@@ -25,6 +25,17 @@ func (r *reader) sizeAt(branch uint32, fork pg.RelFork, lsn pg.LSN) (e sizeEntry
 	return e, nil
 }
 
+// eachSize is like each for a range of sizes.
+func (r *reader) eachSize(lo, hi format.Prefix, at pg.LSN, fn func(fork pg.RelFork, e sizeEntry) error) error {
+	return r.each(lo, hi, at, func(p *format.Prefix, v version) error {
+		e, err := getSize(v.lsn, v.value)
+		if err != nil {
+			return r.corrupt(p, v.lsn, err)
+		}
+		return fn(p.PageKey().RelFork, e)
+	})
+}
+
 // floor returns the newest shrink at or before e that cut off the block. If ok is false, there is none and all versions
 // of the block count. A copy cuts off all blocks; those that the original had continue there, just before the copy.
 // Below the horizon the list may lack entries, but newer ones then cut off the same blocks.
@@ -61,10 +72,7 @@ func (r *reader) floor(branch uint32, fork pg.RelFork, e sizeEntry, block uint32
 
 // collected reports whether garbage collection may have deleted entries at an LSN.
 func (s *Store) collected(branch uint32, at pg.LSN) bool {
-	p := s.branch(branch).current()
-	for p != nil && p.Fork != 0 && at <= p.Fork {
-		p = s.branch(p.Parent).current()
-	}
+	p := s.progressAt(s.branch(branch).current(), at)
 	return p != nil && at <= p.Horizon
 }
 
@@ -135,18 +143,14 @@ func (s *Store) forks(ctx context.Context, branch uint32, at pg.LSN, lo, hi form
 	if err != nil {
 		return err
 	}
-	return r.each(lo, hi, at, func(p *format.Prefix, v version) error {
+	return r.eachSize(lo, hi, at, func(fork pg.RelFork, e sizeEntry) error {
 		if err := ctx.Err(); err != nil {
 			return err
 		}
-		e, err := getSize(v.lsn, v.value)
-		if err != nil {
-			return r.corrupt(p, v.lsn, err)
-		}
-		if !e.exists || e.lsn < dropped[p.Num(0)] {
+		if !e.exists || e.lsn < dropped[fork.Spc] {
 			return nil
 		}
-		return fn(p.PageKey().RelFork, e.blocks)
+		return fn(fork, e.blocks)
 	})
 }
 
@@ -170,15 +174,13 @@ func (s *Store) Forks(ctx context.Context, branch uint32, at pg.LSN, fn func(f F
 		return err
 	}
 	defer r.release()
-	return r.each(format.MakePrefix(format.ClassSize, branch, 0, 0, 0, 0, 0), format.MakePrefix(format.ClassSize, branch+1, 0, 0, 0, 0, 0), at, func(p *format.Prefix, v version) error {
+	lo := format.MakePrefix(format.ClassSize, branch, 0, 0, 0, 0, 0)
+	hi := format.MakePrefix(format.ClassSize, branch+1, 0, 0, 0, 0, 0)
+	return r.eachSize(lo, hi, at, func(fork pg.RelFork, e sizeEntry) error {
 		if err := ctx.Err(); err != nil {
 			return err
 		}
-		e, err := getSize(v.lsn, v.value)
-		if err != nil {
-			return r.corrupt(p, v.lsn, err)
-		}
-		return fn(ForkState{p.PageKey().RelFork, e.lsn, e.exists, e.blocks, e.lastShrink()})
+		return fn(ForkState{fork, e.lsn, e.exists, e.blocks, e.lastShrink()})
 	})
 }
 
@@ -205,18 +207,13 @@ var sizeOps = [...]string{sizeGrow: "grow", sizeCreate: "create", sizeTruncate: 
 
 // Sizes calls fn for each retained version of a fork's size up to Progress.Readable, newest first.
 func (s *Store) Sizes(ctx context.Context, branch uint32, fork pg.RelFork, fn func(v SizeVersion) error) error {
-	b := s.branch(branch)
-	pr := b.current()
-	if pr == nil {
-		return fmt.Errorf("lineage %d: %w", branch, ErrNoBranch)
-	}
-	r, err := s.reader()
+	r, at, err := s.latestReader(branch)
 	if err != nil {
 		return err
 	}
 	defer r.release()
 	p := format.SizePrefix(branch, fork)
-	r.seek(&p, pr.Readable)
+	r.seek(&p, at)
 	for {
 		v, ok, err := r.next()
 		if err != nil || !ok {

@@ -116,7 +116,7 @@ func (r *reader) fetch(v view, branch uint32, key pg.PageKey, have Coverage, at,
 	p := r.s.pagePrefix(branch, key)
 	last := at + 1
 	for i, x := range list {
-		if x.LSN >= last || (i > 0 && ends(list[i-1].Value[0])) {
+		if x.LSN >= last || (i > 0 && isBase(list[i-1].Value[0])) {
 			return nil, errors.Join(notHere, fmt.Errorf("the source's versions are out of order at %s", x.LSN))
 		}
 		last = x.LSN
@@ -126,9 +126,6 @@ func (r *reader) fetch(v view, branch uint32, key pg.PageKey, have Coverage, at,
 	}
 	return list, nil
 }
-
-// ends reports whether a version of this kind is a base version, which ends a walk.
-func ends(kind byte) bool { return starts(kind) }
 
 // Versions implements LayerSource from local data only. It returns a *NotHereError if the coverage does not include the
 // LSN. Complete chunks also serve the LSNs for which Kept is true, even below the horizon.
@@ -176,7 +173,7 @@ func (s *Store) Versions(ctx context.Context, branch uint32, key pg.PageKey, at 
 			return out, err // the caller continues in the parent, if any
 		}
 		out = append(out, PageVersion{v.lsn, append([]byte{}, v.value...)})
-		if ends(v.value[0]) {
+		if isBase(v.value[0]) {
 			return out, nil
 		}
 	}

@@ -2,6 +2,7 @@ package chunk
 
 import (
 	"cmp"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -159,12 +160,8 @@ func (o *Options) defaults() error {
 	if o.MemtableBytes > 512<<20 {
 		return fmt.Errorf("open page store: Options.MemtableBytes is %d, but must be at most 512 MiB", o.MemtableBytes)
 	}
-	if o.SegmentBlocks == 0 {
-		o.SegmentBlocks = pg.SegmentBlocks
-	}
-	if o.Shards == 0 {
-		o.Shards = placement.DefaultShards
-	}
+	o.SegmentBlocks = cmp.Or(o.SegmentBlocks, pg.SegmentBlocks)
+	o.Shards = cmp.Or(o.Shards, placement.DefaultShards)
 	if o.Shards > MaxShards {
 		return fmt.Errorf("open page store: Options.Shards is %d, but must be at most %d", o.Shards, MaxShards)
 	}
@@ -256,9 +253,8 @@ func Open(opt Options) (_ *Store, err error) {
 	}
 	s.loadRedoFailures()
 	s.loadPasses()
-	s.flusher.Add(2)
-	go s.flushLoop()
-	go s.idleLoop()
+	s.flusher.Go(s.flushLoop)
+	s.flusher.Go(s.idleLoop)
 	return s, nil
 }
 
@@ -474,6 +470,25 @@ func writeFile(fs vfs.FS, dir, name, text string) error {
 		return err
 	}
 	return syncDir(fs, dir)
+}
+
+// readHint decodes a JSON file in the store's directory, and reports whether it could.
+func (s *Store) readHint(name string, v any) bool {
+	f, err := s.fs.Open(s.fs.PathJoin(s.opt.Dir, name))
+	if err != nil {
+		return false
+	}
+	defer f.Close()
+	return json.NewDecoder(f).Decode(v) == nil
+}
+
+// writeHint replaces such a file.
+func (s *Store) writeHint(name string, v any) error {
+	text, err := json.Marshal(v)
+	if err != nil {
+		return err
+	}
+	return writeFile(s.fs, s.opt.Dir, name, string(text))
 }
 
 func syncDir(fs vfs.FS, dir string) error {

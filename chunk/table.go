@@ -1,6 +1,7 @@
 package chunk
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"runtime"
@@ -157,7 +158,7 @@ func overOlder(o *memtable.Sorted, from, to int) bool {
 	n := 0
 	to = min(to, o.Pages)
 	for i := from; i < to; i++ {
-		if !starts(o.Versions[o.Starts[i+1]-1].Value.Kind()) {
+		if !isBase(o.Versions[o.Starts[i+1]-1].Value.Kind()) {
 			n++
 		}
 	}
@@ -276,7 +277,7 @@ func (t *tableWriter) objects(o *memtable.Sorted, from, to int) error {
 
 func (t *tableWriter) progress() error {
 	ps := t.mem.progress
-	sortProgress(ps)
+	slices.SortFunc(ps, func(x, y branchProgress) int { return cmp.Compare(x.b.num, y.b.num) })
 	for i := range ps {
 		v, err := ps[i].encode()
 		if err != nil {

@@ -266,7 +266,7 @@ func (w *Writer) chunkOf(key *pg.PageKey) *recentChunk {
 	shard := placement.ShardOf(chunk, w.s.opt.Shards)
 	kept := w.cover.rest.Owned
 	if w.cover.shards != nil {
-		kept = w.cover.keeps(shard) || w.cover.chunks[chunk].Owned
+		kept = w.cover.shard(shard).Owned || w.cover.chunks[chunk].Owned
 	}
 	w.publishWrites(c)
 	*c = recentChunk{w.cover, kept, key.RelFork, chunk.Segment * blocks, blocks, format.PagePrefix(w.b.num, shard, *key), shard, 0}

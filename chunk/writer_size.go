@@ -202,12 +202,8 @@ func (w *Writer) directory(lo, hi format.Prefix, fn func(fork pg.RelFork, e size
 		return w.fail(err)
 	}
 	defer r.release()
-	err = r.each(lo, hi, w.lsn-1, func(p *format.Prefix, v version) error {
-		e, err := getSize(v.lsn, v.value)
-		if err != nil {
-			return r.corrupt(p, v.lsn, err)
-		}
-		fn(p.PageKey().RelFork, e)
+	err = r.eachSize(lo, hi, w.lsn-1, func(fork pg.RelFork, e sizeEntry) error {
+		fn(fork, e)
 		return nil
 	})
 	if err != nil {
@@ -320,6 +316,22 @@ func (r *reader) copies(branch, spc, db uint32) (list []pg.LSN, err error) {
 			return list, err
 		}
 		list = append(list, v.lsn)
+	}
+}
+
+// copyTargets returns the directories to which one was copied up to an LSN, newest first.
+func (r *reader) copyTargets(branch uint32, from redo.DatabaseDir, at pg.LSN) (list []redo.DatabaseDir, err error) {
+	p := format.CopyPrefix(branch, from.Spc, from.DB)
+	for r.seek(&p, at); ; {
+		v, ok, err := r.next()
+		if err != nil || !ok {
+			return list, err
+		}
+		to := format.Body(v.value)
+		if len(to) != copyBody {
+			return nil, r.corrupt(&p, v.lsn, format.ErrShape)
+		}
+		list = append(list, redo.DatabaseDir{Spc: binary.LittleEndian.Uint32(to), DB: binary.LittleEndian.Uint32(to[4:])})
 	}
 }
 

@@ -397,10 +397,8 @@ func (c *Cluster) whenLeader(ctx context.Context, fn func() error) error {
 		if !errors.Is(err, raft.ErrNotLeader) {
 			return err
 		}
-		select {
-		case <-ctx.Done():
+		if retry.Sleep(ctx, retryWait) != nil {
 			return err
-		case <-time.After(retryWait):
 		}
 	}
 }

@@ -56,10 +56,8 @@ func (c *Cluster) join(ctx context.Context) (JoinAnswer, error) {
 			c.cfg.Logger.Warn("no member has accepted this node yet", "error", errors.Join(errs...))
 			told = true
 		}
-		select {
-		case <-ctx.Done():
+		if retry.Sleep(ctx, 500*time.Millisecond) != nil {
 			return JoinAnswer{}, fmt.Errorf("could not join through any of the nodes in --join (%s): %w", strings.Join(c.cfg.Join, ", "), errors.Join(errs...))
-		case <-time.After(500 * time.Millisecond):
 		}
 	}
 }
@@ -219,10 +217,8 @@ func (c *Cluster) stayMember(ctx context.Context) error {
 		if n%5 == 0 {
 			c.rejoinGossip()
 		}
-		select {
-		case <-ctx.Done():
+		if retry.Sleep(ctx, retry.UntilTick(memberEvery)) != nil {
 			return ctx.Err()
-		case <-time.After(retry.UntilTick(memberEvery)):
 		}
 	}
 }

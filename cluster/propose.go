@@ -167,10 +167,7 @@ func (c *Cluster) HandlePropose(ctx context.Context, entry []byte, forwarded boo
 		return Outcome{}, err
 	}
 	o, err := c.try(ctx, entry, forwarded)
-	if err == nil {
-		err = o.Err
-	}
-	return o, err
+	return o, cmp.Or(err, o.Err)
 }
 
 // applyHere proposes as the leader.
@@ -180,8 +177,5 @@ func (c *Cluster) applyHere(ctx context.Context, cmd command.Command) (Outcome, 
 		return Outcome{}, err
 	}
 	o, err := c.raft.Apply(ctx, entry)
-	if err == nil {
-		err = o.Err
-	}
-	return o, err
+	return o, cmp.Or(err, o.Err)
 }

@@ -8,6 +8,7 @@ import (
 
 	"everpage/cluster/catalog"
 	"everpage/cluster/command"
+	"everpage/wal/retry"
 )
 
 const (
@@ -76,10 +77,8 @@ func (c *Cluster) proposeGathered(ctx context.Context) error {
 			return ctx.Err()
 		case <-g.wake:
 		}
-		select {
-		case <-ctx.Done():
+		if retry.Sleep(ctx, gatherFor) != nil {
 			return ctx.Err()
-		case <-time.After(gatherFor):
 		}
 		g.mu.Lock()
 		batch, waiting := g.batch, g.waiting

@@ -159,7 +159,7 @@ func (m *Minute) keep(n int) {
 // SortBusiest sorts relations by bytes, in descending order.
 func SortBusiest(list []Relation) {
 	slices.SortFunc(list, func(a, b Relation) int {
-		return cmp.Or(cmp.Compare(b.Bytes, a.Bytes), cmp.Compare(a.Spc, b.Spc), cmp.Compare(a.DB, b.DB), cmp.Compare(a.Rel, b.Rel))
+		return cmp.Or(cmp.Compare(b.Bytes, a.Bytes), a.Compare(b.RelFileLocator))
 	})
 }
 

@@ -49,9 +49,7 @@ func (m *Minute) AppendKinds(b []byte) []byte {
 func (m *Minute) AppendRelations(b []byte) []byte {
 	c := m.Clone()
 	c.keep(Busiest)
-	slices.SortFunc(c.Relations, func(a, b Relation) int {
-		return cmp.Or(cmp.Compare(a.Spc, b.Spc), cmp.Compare(a.DB, b.DB), cmp.Compare(a.Rel, b.Rel))
-	})
+	slices.SortFunc(c.Relations, func(a, b Relation) int { return a.Compare(b.RelFileLocator) })
 	b = c.Rest.append(c.head(b))
 	b = binary.AppendUvarint(b, uint64(len(c.Relations)))
 	var last pg.RelFileLocator

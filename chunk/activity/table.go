@@ -1,9 +1,6 @@
 package activity
 
 import (
-	"maps"
-	"slices"
-
 	"everpage/wal"
 	"everpage/wal/pg"
 )
@@ -145,7 +142,7 @@ func add[K comparable](to map[K]Series, key K, steps int, i int64, c Count) {
 // Busiest returns the relations in ByRelation, busiest first.
 func (t *Table) Busiest() []pg.RelFileLocator {
 	list := make([]Relation, 0, len(t.ByRelation))
-	for _, rel := range slices.Collect(maps.Keys(t.ByRelation)) {
+	for rel := range t.ByRelation {
 		list = append(list, Relation{rel, t.rank[rel]})
 	}
 	SortBusiest(list)

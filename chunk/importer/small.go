@@ -3,7 +3,6 @@ package importer
 import (
 	"encoding/binary"
 	"fmt"
-	"hash/crc32"
 	"maps"
 	"slices"
 
@@ -32,8 +31,6 @@ const (
 	originsEntrySize = 16
 )
 
-var castagnoli = crc32.MakeTable(crc32.Castagnoli)
-
 // ReadOrigins reads replorigin_checkpoint: the remote LSN up to which each replication origin was replayed.
 func ReadOrigins(b []byte) (map[uint32]pg.LSN, error) {
 	le := binary.LittleEndian
@@ -41,7 +38,7 @@ func ReadOrigins(b []byte) (map[uint32]pg.LSN, error) {
 		return nil, fmt.Errorf("invalid replication origin checkpoint of %d bytes", len(b))
 	}
 	entries, crc := b[4:len(b)-4], le.Uint32(b[len(b)-4:])
-	if got := crc32.Checksum(b[:len(b)-4], castagnoli); got != crc {
+	if got := pg.CRC32C(0, b[:len(b)-4]); got != crc {
 		return nil, fmt.Errorf("replication origin checkpoint has CRC %08X, but the calculated CRC is %08X", crc, got)
 	}
 	origins := map[uint32]pg.LSN{}

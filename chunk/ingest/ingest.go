@@ -97,21 +97,17 @@ const samplesOfType = 3
 // Open starts a pipeline on an imported lineage, at opts.From or Progress.Resume. It holds the lineage's writer until
 // Close, and fails with chunk.ErrBusy if there already is one.
 func Open(store *chunk.Store, opts Options) (*Pipeline, error) {
-	if opts.BatchBytes == 0 {
-		opts.BatchBytes = 4 << 20
-	}
+	opts.BatchBytes = cmp.Or(opts.BatchBytes, 4<<20)
 	progress, ok := store.Progress(opts.Branch)
 	if !ok {
 		return nil, fmt.Errorf("lineage %d was never imported", opts.Branch)
 	}
-	if opts.From == 0 {
-		opts.From = progress.Resume
-	}
+	opts.From = cmp.Or(opts.From, progress.Resume)
 	if opts.From < progress.Start || opts.From > progress.Resume {
 		return nil, fmt.Errorf("cannot ingest lineage %d from %s: its import starts at %s, and its WAL was read up to %s", opts.Branch, opts.From,
 			progress.Start, progress.Resume)
 	}
-	n, err := decodeNote(progress.Note)
+	n, err := NoteOf(progress.Note)
 	if err != nil {
 		return nil, fmt.Errorf("lineage %d: %w", opts.Branch, err)
 	}
@@ -217,7 +213,7 @@ func PassPageHeader(store *chunk.Store, branch uint32) error {
 	}
 	defer w.Close()
 	progress, _ = store.Progress(branch) // now nobody else advances it
-	n, err := decodeNote(progress.Note)
+	n, err := NoteOf(progress.Note)
 	if err != nil {
 		return fmt.Errorf("lineage %d: %w", branch, err)
 	}

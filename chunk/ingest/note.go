@@ -27,13 +27,11 @@ func (n Note) Encode() []byte {
 	return b
 }
 
-func decodeNote(b []byte) (Note, error) {
+// NoteOf decodes a Progress.Note. It fails for an unfinished import.
+func NoteOf(b []byte) (Note, error) {
 	var n Note
 	if err := json.Unmarshal(b, &n); err != nil {
 		return n, fmt.Errorf("could not read its import metadata: %w", err)
 	}
 	return n, nil
 }
-
-// NoteOf decodes a Progress.Note. It fails for an unfinished import.
-func NoteOf(b []byte) (Note, error) { return decodeNote(b) }

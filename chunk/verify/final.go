@@ -310,16 +310,12 @@ func firstDiff(a, b []byte) int {
 
 // visibilityMap compares the bits of a visibility map page, ignoring its header.
 func (f *final) visibilityMap(key pg.PageKey, ours, theirs pg.Page) error {
-	at := -1
-	for i := pg.PageHeaderSize; i < pg.BlockSize && at < 0; i++ {
-		if ours[i] != theirs[i] {
-			at = i
-		}
-	}
+	at := firstDiff(ours[pg.PageHeaderSize:], theirs[pg.PageHeaderSize:])
 	if at < 0 {
 		f.rep.Identical++
 		return nil
 	}
+	at += pg.PageHeaderSize
 	bits := redo.CompareVM(key.Block, ours, theirs, &f.scratch)
 	m := Mismatch{LSN: f.at, Record: "final", Page: key.String(), Offset: at, Ours: firstBytes(ours, at), Theirs: firstBytes(theirs, at)}
 	if len(bits.Extra) > 0 {

@@ -2,6 +2,7 @@ package fsm
 
 import (
 	"bytes"
+	"cmp"
 	"path/filepath"
 	"slices"
 
@@ -68,9 +69,7 @@ func (s *State) boundFiles() {
 		total -= filesBytes(old.Files) + filesBytes(next.Files)
 		next.Files = overlay(old.Files, next.Files)
 		total += filesBytes(next.Files)
-		if next.Since = old.Since; next.Since == 0 {
-			next.Since = old.LSN
-		}
+		next.Since = cmp.Or(old.Since, old.LSN)
 		s.Files = slices.Delete(s.Files, i, i+1)
 	}
 }

@@ -74,7 +74,7 @@ func (s *State) newSystem(c *command.SetBranch, number uint32) *System {
 
 // takeShards makes a node the one that has all shards of what is about to be imported.
 func (s *State) takeShards(node string) {
-	if slices.ContainsFunc(s.Branches, func(b Branch) bool { return b.Imported }) {
+	if HasHistory(s.Branches) {
 		s.takeAll(node)
 	} else {
 		s.giveAll(node)

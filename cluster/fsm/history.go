@@ -116,10 +116,7 @@ func (s *State) setBranch(c *command.SetBranch) (any, error) {
 	if c.Timeline == 0 {
 		return nil, refuse("a lineage requires a timeline")
 	}
-	number := c.Number
-	if number == 0 {
-		number = s.NextBranch
-	}
+	number := cmp.Or(c.Number, s.NextBranch)
 	s.Branches = slices.Clone(s.Branches)
 	i := slices.IndexFunc(s.Branches, func(b Branch) bool { return b.Number == number })
 	if i < 0 {
@@ -311,10 +308,7 @@ func (s *State) setManifest(c *command.SetManifest) error {
 	s.Manifests = slices.DeleteFunc(slices.Clone(s.Manifests), func(m Manifest) bool { return m.Branch == c.Branch && m.Shard == c.Shard })
 	s.Manifests = append(s.Manifests, Manifest{c.Branch, c.Shard, c.New, c.LSN, c.Epoch})
 	slices.SortFunc(s.Manifests, func(a, b Manifest) int {
-		if a.Branch != b.Branch {
-			return int(a.Branch) - int(b.Branch)
-		}
-		return int(a.Shard) - int(b.Shard)
+		return cmp.Or(cmp.Compare(a.Branch, b.Branch), cmp.Compare(a.Shard, b.Shard))
 	})
 	return nil
 }

@@ -7,6 +7,7 @@
 package fsm
 
 import (
+	"cmp"
 	"slices"
 	"strings"
 	"time"
@@ -302,10 +303,7 @@ func (s *State) WantReplicas() int {
 			active++
 		}
 	}
-	want := s.Replicas
-	if want == 0 {
-		want = MaxReplicas
-	}
+	want := cmp.Or(s.Replicas, MaxReplicas)
 	return max(1, min(want, active))
 }
 

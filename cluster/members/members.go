@@ -10,9 +10,9 @@ import (
 	"fmt"
 	"log"
 	"log/slog"
+	"maps"
 	"net"
 	"slices"
-	"strconv"
 	"strings"
 	"sync"
 	"time"
@@ -184,18 +184,13 @@ func fits(self Meta) error {
 	return nil
 }
 
-func (m *Members) address() string {
-	n := m.list.LocalNode()
-	return net.JoinHostPort(n.Addr.String(), strconv.Itoa(int(n.Port)))
-}
-
 // Address returns this node's gossip address.
-func (m *Members) Address() string { return m.address() }
+func (m *Members) Address() string { return m.list.LocalNode().Address() }
 
 // Join contacts other nodes, and succeeds if any responds. It is idempotent. The library would wait for one silent node
 // after another, which cannot be canceled, and so would hold up this node's start and stop.
 func (m *Members) Join(addresses []string) error {
-	addresses = slices.DeleteFunc(slices.Clone(addresses), func(a string) bool { return a == "" || a == m.address() })
+	addresses = slices.DeleteFunc(slices.Clone(addresses), func(a string) bool { return a == "" || a == m.Address() })
 	if len(addresses) == 0 {
 		return nil
 	}
@@ -215,12 +210,7 @@ func (m *Members) Join(addresses []string) error {
 func (m *Members) List() []Member {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	out := make([]Member, 0, len(m.known))
-	for _, k := range m.known {
-		out = append(out, k)
-	}
-	slices.SortFunc(out, func(a, b Member) int { return strings.Compare(a.ID, b.ID) })
-	return out
+	return slices.SortedFunc(maps.Values(m.known), func(a, b Member) int { return strings.Compare(a.ID, b.ID) })
 }
 
 // Get finds a node by id.
@@ -268,7 +258,7 @@ func decode(n *memberlist.Node) (Meta, error) {
 		return meta, fmt.Errorf("invalid gossip metadata from node %s: %w", n.Name, err)
 	}
 	if meta.Gossip == "" {
-		meta.Gossip = net.JoinHostPort(n.Addr.String(), strconv.Itoa(int(n.Port)))
+		meta.Gossip = n.Address()
 	}
 	return meta, nil
 }

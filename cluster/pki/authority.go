@@ -140,8 +140,7 @@ func (a Authority) sign(t *x509.Certificate, public crypto.PublicKey) (*x509.Cer
 }
 
 func serial() *big.Int {
-	b := make([]byte, 16)
-	rand.Read(b) // never fails
+	b := random(16)
 	b[0] &= 0x7f
 	return new(big.Int).SetBytes(b)
 }

@@ -2,6 +2,7 @@ package pki
 
 import (
 	"bytes"
+	"cmp"
 	"crypto/ecdsa"
 	"crypto/tls"
 	"crypto/x509"
@@ -71,17 +72,22 @@ func (c *Credentials) Renew(s *Secrets, name string, now time.Time) error {
 		}
 		// A new node knows only the fingerprint of the authority, so the authority's own certificate comes with it.
 		m.own.Certificate = append(m.own.Certificate, authority.Certificate)
-		m.trusted, m.roots = nil, x509.NewCertPool()
-		for _, der := range s.Trusted(now) {
-			a, err := x509.ParseCertificate(der)
-			if err != nil {
-				return err
-			}
-			m.trusted = append(m.trusted, a)
-			m.roots.AddCert(a)
-		}
-		return nil
+		return m.trust(s.Trusted(now))
 	})
+}
+
+// trust replaces the trusted authorities.
+func (m *material) trust(authorities [][]byte) error {
+	m.trusted = nil
+	for _, der := range authorities {
+		a, err := x509.ParseCertificate(der)
+		if err != nil {
+			return err
+		}
+		m.trusted = append(m.trusted, a)
+	}
+	m.roots = pool(m.trusted)
+	return nil
 }
 
 func (c *Credentials) change(fn func(*material) error) error {
@@ -126,12 +132,8 @@ type Files struct {
 
 // complete fills in what was not named.
 func (f Files) complete() Files {
-	if f.Key == "" {
-		f.Key = f.Certificate
-	}
-	if f.Authority == "" {
-		f.Authority = f.Certificate
-	}
+	f.Key = cmp.Or(f.Key, f.Certificate)
+	f.Authority = cmp.Or(f.Authority, f.Certificate)
 	return f
 }
 
@@ -179,18 +181,13 @@ func (f Files) load() (own *tls.Certificate, trusted []*x509.Certificate, err er
 
 // New returns client credentials for a newly issued certificate.
 func New(key *ecdsa.PrivateKey, certificate []byte, authorities [][]byte) (*Credentials, error) {
-	m := &material{roots: x509.NewCertPool()}
+	m := &material{}
 	leaf, err := x509.ParseCertificate(certificate)
 	if err != nil {
 		return nil, err
 	}
-	for _, der := range authorities {
-		a, err := x509.ParseCertificate(der)
-		if err != nil {
-			return nil, err
-		}
-		m.trusted = append(m.trusted, a)
-		m.roots.AddCert(a)
+	if err := m.trust(authorities); err != nil {
+		return nil, err
 	}
 	m.own, err = pair(key, []*x509.Certificate{leaf})
 	return newCredentials(m), err
@@ -202,11 +199,7 @@ func Load(f Files) (*Credentials, error) {
 	if err != nil {
 		return nil, err
 	}
-	m := &material{own: own, trusted: trusted, roots: x509.NewCertPool()}
-	for _, a := range trusted {
-		m.roots.AddCert(a)
-	}
-	return newCredentials(m), nil
+	return newCredentials(&material{own: own, trusted: trusted, roots: pool(trusted)}), nil
 }
 
 // Outside makes a node present an organization's own certificate to clients, and accept that organization's client
@@ -216,10 +209,7 @@ func (c *Credentials) Outside(f Files, roles map[string]Role) error {
 	if err != nil {
 		return err
 	}
-	o := &outside{own: own, roots: x509.NewCertPool(), roles: roles}
-	for _, a := range trusted {
-		o.roots.AddCert(a)
-	}
+	o := &outside{own: own, roots: pool(trusted), roles: roles}
 	return c.change(func(m *material) error { m.outside = o; return nil })
 }
 

@@ -128,10 +128,7 @@ func (l *Layout) Want() int {
 
 // wanted is how many replicas each place is to have with so many nodes to keep them.
 func (l *Layout) wanted(nodes int) int {
-	want := l.Replicas
-	if want == 0 {
-		want = MaxReplicas
-	}
+	want := cmp.Or(l.Replicas, MaxReplicas)
 	return max(1, min(want, nodes))
 }
 

@@ -1,6 +1,9 @@
 package placement
 
-import "slices"
+import (
+	"cmp"
+	"slices"
+)
 
 // candidates is how many of the least loaded nodes of each zone are looked at for every replica that could move.
 const candidates = 8
@@ -98,15 +101,7 @@ func (p *planner) lightest(d int, below float64) []int {
 			order = append(order, i)
 		}
 	}
-	slices.SortStableFunc(order, func(a, b int) int {
-		switch x, y := p.nodes[a].load[d], p.nodes[b].load[d]; {
-		case x < y:
-			return -1
-		case x > y:
-			return 1
-		}
-		return 0
-	})
+	slices.SortStableFunc(order, func(a, b int) int { return cmp.Compare(p.nodes[a].load[d], p.nodes[b].load[d]) })
 	taken := map[int]int{}
 	return slices.DeleteFunc(order, func(i int) bool {
 		taken[p.nodes[i].zone]++

@@ -1,5 +1,10 @@
 package placement
 
+import (
+	"maps"
+	"slices"
+)
+
 // apart gives hot and huge chunks replicas of their own, at first where they are: from then on balance sees them. Chunks that cooled down go back.
 func (p *planner) apart() {
 	useful := p.policy.Apart > 0 && p.active > p.want // else every node has every chunk
@@ -14,7 +19,7 @@ func (p *planner) apart() {
 	if !useful {
 		return
 	}
-	for _, c := range inOrder(p.usage.Chunks) {
+	for _, c := range slices.SortedFunc(maps.Keys(p.usage.Chunks), Chunk.Compare) {
 		if p.layout.Override(c) != nil || !p.standsOut(p.usage.Chunks[c], 1) {
 			continue
 		}

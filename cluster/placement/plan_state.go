@@ -1,7 +1,7 @@
 package placement
 
 import (
-	"maps"
+	"cmp"
 	"math"
 	"slices"
 )
@@ -124,15 +124,7 @@ func (p *planner) addNodes() {
 		p.nodes = append(p.nodes, planNode{id: m.ID, zone: zone, state: m.State, silent: m.Silent})
 	}
 	p.zones = len(active)
-	slices.SortFunc(p.nodes, func(a, b planNode) int {
-		switch {
-		case a.id < b.id:
-			return -1
-		case a.id > b.id:
-			return 1
-		}
-		return 0
-	})
+	slices.SortFunc(p.nodes, func(a, b planNode) int { return cmp.Compare(a.id, b.id) })
 }
 
 // shardLoads are the loads of shards without the chunks that have replicas of their own.
@@ -295,9 +287,4 @@ func (p *planner) size(l load) float64 {
 		sum += p.scale[d] * l[d] * l[d]
 	}
 	return math.Sqrt(sum)
-}
-
-// inOrder are the keys of a map of chunks, in the chunks' order.
-func inOrder(m map[Chunk]Load) []Chunk {
-	return slices.SortedFunc(maps.Keys(m), Chunk.Compare)
 }

@@ -3,6 +3,7 @@
 package raft
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -75,9 +76,7 @@ const (
 
 // Start starts Raft. A sole voter becomes the leader immediately.
 func Start(o Options, machine *fsm.FSM) (r *Raft, err error) {
-	if o.Timeout == 0 {
-		o.Timeout = 1500 * time.Millisecond
-	}
+	o.Timeout = cmp.Or(o.Timeout, 1500*time.Millisecond)
 	if o.Security == nil {
 		o.Security = plain{network: o.Network}
 	}

@@ -58,15 +58,6 @@ func (s Setting) priority(name string) int {
 	return slices.IndexFunc(s.names, func(entry string) bool { return entry == "*" || strings.EqualFold(entry, name) })
 }
 
-func (s Setting) count(names []string) (matches int) {
-	for _, name := range names {
-		if s.priority(name) >= 0 {
-			matches++
-		}
-	}
-	return matches
-}
-
 // Quorum returns the number of standbys that a commit waits for.
 func (s Setting) Quorum() int { return s.wanted }
 
@@ -82,7 +73,7 @@ func (s Setting) Matching(names []string) (matching []string) {
 
 // Needs reports whether commits depend on any of the leaving standbys, because too few of the staying ones match.
 func (s Setting) Needs(leaving, staying []string) bool {
-	return s.count(leaving) > 0 && s.count(staying) < s.wanted
+	return len(s.Matching(leaving)) > 0 && len(s.Matching(staying)) < s.wanted
 }
 
 // Blocked returns why synchronous commits cannot complete, or nil. before is an observation from some seconds earlier,
