@@ -16,16 +16,7 @@ import (
 )
 
 func benchStore(b testing.TB, compression *block.CompressionProfile) *Store {
-	s, err := Open(Options{Dir: b.TempDir(), FS: vfs.Default, Redoer: toyRedo{}, ReserveBytes: -1, testCompression: compression})
-	if err != nil {
-		b.Fatal(err)
-	}
-	b.Cleanup(func() {
-		if err := s.Close(); err != nil {
-			b.Error(err)
-		}
-	})
-	return s
+	return cleanStore(b, Options{Dir: b.TempDir(), FS: vfs.Default, Redoer: toyRedo{}, ReserveBytes: -1, testCompression: compression})
 }
 
 func benchKey(i uint32) pg.PageKey {
@@ -50,10 +41,7 @@ func BenchmarkIngest(b *testing.B) {
 		for _, c := range []*block.CompressionProfile{block.NoCompression, block.SnappyCompression, block.ZstdCompression} {
 			b.Run(fmt.Sprintf("pages=%d/%s", pages, c.Name), func(b *testing.B) {
 				s := benchStore(b, c)
-				w, err := s.Writer(1)
-				if err != nil {
-					b.Fatal(err)
-				}
+				w := mustWriter(b, s, 1)
 				rng := rand.New(rand.NewPCG(1, 2))
 				delta := make([]byte, 100)
 				lsn := pg.LSN(1 << 30)
@@ -100,10 +88,7 @@ func BenchmarkImages(b *testing.B) {
 	for _, c := range []*block.CompressionProfile{block.NoCompression, block.SnappyCompression, block.ZstdCompression} {
 		b.Run(c.Name, func(b *testing.B) {
 			s := benchStore(b, c)
-			w, err := s.Writer(1)
-			if err != nil {
-				b.Fatal(err)
-			}
+			w := mustWriter(b, s, 1)
 			defer w.Close()
 			rng := rand.New(rand.NewPCG(1, 2))
 			page := heapPage(rng)
@@ -151,10 +136,7 @@ func BenchmarkPage(b *testing.B) {
 	for _, deltas := range []int{0, 10, 60} {
 		b.Run(fmt.Sprintf("deltas=%d", deltas), func(b *testing.B) {
 			s := benchStore(b, nil)
-			w, err := s.Writer(1)
-			if err != nil {
-				b.Fatal(err)
-			}
+			w := mustWriter(b, s, 1)
 			defer w.Close()
 			const pages = 2000
 			rng := rand.New(rand.NewPCG(1, 2))

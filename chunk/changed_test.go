@@ -169,18 +169,12 @@ func TestChangedBlocksUsesLists(t *testing.T) {
 	const blocks, spacing = 2000, 64
 	const start = blocklist.ObjectBytes - blocks/2*spacing
 	opt := testOptions(vfs.NewMem())
-	s, err := Open(opt)
-	if err != nil {
-		t.Fatal(err)
-	}
+	s := mustOpen(t, opt)
 	defer s.Close()
 	file := pg.RelFileLocator{Spc: pg.DefaultTablespace, DB: 5, Rel: 16384}
 	lsn := func(block uint32) pg.LSN { return start + pg.LSN(block)*spacing }
 	for _, part := range [][2]uint32{{0, 1500}, {1500, blocks}} {
-		w, err := s.Writer(testBranch)
-		if err != nil {
-			t.Fatal(err)
-		}
+		w := mustWriter(t, s, testBranch)
 		for block := part[0]; block < part[1]; block++ {
 			key := pg.PageKey{RelFileLocator: file, Block: block}
 			if err := w.Delta(key, lsn(block), Origin{}, BaseInit, make([]byte, 8)); err != nil {

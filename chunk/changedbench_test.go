@@ -20,15 +20,9 @@ func BenchmarkChangedBlocks(b *testing.B) {
 func benchmarkChangedBlocks(b *testing.B, pages, versions, nth int) {
 	const changed = 128
 	const start, window, later = pg.LSN(1 << 32), 1 << 20, 5 << 30
-	s, err := Open(Options{Dir: b.TempDir(), Redoer: toyRedo{}})
-	if err != nil {
-		b.Fatal(err)
-	}
+	s := mustOpen(b, Options{Dir: b.TempDir(), Redoer: toyRedo{}})
 	defer s.Close()
-	w, err := s.Writer(testBranch)
-	if err != nil {
-		b.Fatal(err)
-	}
+	w := mustWriter(b, s, testBranch)
 	defer w.Close()
 	rng := rand.New(rand.NewPCG(1, 2))
 	page := make(pg.Page, pg.BlockSize)
@@ -40,6 +34,7 @@ func benchmarkChangedBlocks(b *testing.B, pages, versions, nth int) {
 	file := pg.RelFileLocator{Spc: pg.DefaultTablespace, DB: 5, Rel: 16384}
 	write := func(block int, lsn pg.LSN, image bool) {
 		key := pg.PageKey{RelFileLocator: file, Block: pg.BlockNumber(block)}
+		var err error
 		if image {
 			err = w.Image(key, lsn, Origin{}, page)
 		} else {

@@ -190,10 +190,7 @@ func TestCheckFinds(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			opt := whole.opt
 			opt.FS = whole.fs.CrashClone(vfs.CrashCloneCfg{})
-			s, err := Open(opt)
-			if err != nil {
-				t.Fatal(err)
-			}
+			s := mustOpen(t, opt)
 			defer func() {
 				if err := s.Close(); err != nil {
 					t.Error(err)
@@ -204,9 +201,7 @@ func TestCheckFinds(t *testing.T) {
 				if err := errors.Join(database(s).Flush(), s.Close()); err != nil {
 					t.Fatal(err)
 				}
-				if s, err = Open(opt); err != nil {
-					t.Fatal(err)
-				}
+				s = mustOpen(t, opt)
 			}
 			var found []string
 			if _, err := s.Check(t.Context(), func(v Violation) { found = append(found, v.Key+" "+v.Text) }); err != nil {
@@ -227,17 +222,14 @@ func TestCheckAfterPartialCollection(t *testing.T) {
 		x := newWorld(t, rng)
 		var pin, horizon pg.LSN
 		for _, at := range []*pg.LSN{&pin, &horizon, new(pg.LSN)} {
-			for range 100 {
-				x.step()
-			}
-			x.commit()
+			x.advance(100)
 			*at = x.high
 		}
 		if err := errors.Join(x.s.Flush(), x.s.SetHorizon(testBranch, horizon, []pg.LSN{pin}), x.s.Flush()); err != nil {
 			t.Fatal(err)
 		}
 		c := &collector{s: x.s, ctx: t.Context(), b: x.s.branch(testBranch), horizon: horizon, pins: []pg.LSN{pin}, write: true,
-			opt: CollectOptions{BytesPerSecond: 1 << 40, Worth: 1e-9}}
+			opt: eagerly}
 		c.start()
 		for _, i := range order {
 			if err := c.ranges(branchRange(uint8(i+1), testBranch)); err != nil {

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"math/rand/v2"
-	"slices"
 	"testing"
 
 	"everpage/cluster/placement"
@@ -46,13 +45,8 @@ func TestCollectWhileWriting_Slow(t *testing.T) {
 			x = forked(t, rng)
 		}
 		for range randtest.Rounds(3) {
-			for range 60 + rng.IntN(60) {
-				x.step()
-			}
-			x.commit()
-			if err := x.s.Flush(); err != nil {
-				t.Fatal(err)
-			}
+			x.advance(60 + rng.IntN(60))
+			x.flush()
 			p, _ := x.s.Progress(testBranch)
 			low := max(p.Horizon, p.Consistent, p.Fork)
 			h := low + pg.LSN(rng.Uint64N(uint64(x.high-low)+1))
@@ -82,10 +76,7 @@ func TestCollectWhileWriting_Slow(t *testing.T) {
 					total.Rewritten += r.got.Rewritten
 					running = false
 				default:
-					for range 1 + rng.IntN(10) {
-						x.step()
-					}
-					x.commit()
+					x.advance(1 + rng.IntN(10))
 					x.compareAt(h + pg.LSN(rng.Uint64N(uint64(x.high-h)+1)))
 				}
 			}
@@ -119,7 +110,7 @@ func (x *fleet) begin(w *world) {
 	if x.rng.IntN(4) == 0 {
 		return // its versions stay for now
 	}
-	if _, err := w.s.Collect(context.Background(), testBranch, CollectOptions{BytesPerSecond: 1 << 40, Worth: 1e-9}); err != nil {
+	if _, err := w.s.Collect(context.Background(), testBranch, eagerly); err != nil {
 		x.t.Fatal(err)
 	}
 }
@@ -167,26 +158,14 @@ func (x *fleet) below() (refused int) {
 			lsn := w.randomLSN()
 			p, _ := w.s.Progress(testBranch)
 			for k := range w.m.pages {
-				err := samePage(w.s, k, lsn, w.m.pageAt(k, lsn))
-				var away *NotHereError
-				switch {
-				case lsn < p.Horizon && !slices.Contains(p.Pins, lsn):
-					if !errors.Is(err, ErrBelowHorizon) {
-						x.t.Fatalf("%s at %s, below %s: %v", k, lsn, p.Horizon, err)
-					}
-					refused++
-				case err == nil:
-					x.right++
-				case errors.As(err, &away):
-					x.away++
-					have := w.s.ChunkCoverage(testBranch, placement.ChunkOf(k, w.opt.SegmentBlocks))
-					if have.answers(lsn) && away.Have == have {
-						x.t.Fatalf("%s at %s is covered by %+v: %v", k, lsn, have, err)
-					}
-				default:
-					w.dump(k)
-					x.t.Fatal(err)
+				if p.Retains(lsn) {
+					x.comparePage(w, k, lsn)
+					continue
 				}
+				if err := samePage(w.s, k, lsn, w.m.pageAt(k, lsn)); !errors.Is(err, ErrBelowHorizon) {
+					x.t.Fatalf("%s at %s, below %s: %v", k, lsn, p.Horizon, err)
+				}
+				refused++
 			}
 			if lsn < p.Horizon {
 				continue

@@ -13,13 +13,8 @@ import (
 func TestCollectResumes(t *testing.T) {
 	x := newWorld(t, rand.New(rand.NewPCG(randtest.Seed(t), 17)))
 	defer x.close()
-	for range 200 {
-		x.step()
-	}
-	x.commit()
-	if err := x.s.Flush(); err != nil {
-		t.Fatal(err)
-	}
+	x.advance(200)
+	x.flush()
 	durable, _ := x.s.Durable(testBranch)
 	horizon := durable.Resume
 	whole, err := x.s.CollectDry(t.Context(), testBranch, horizon, nil)

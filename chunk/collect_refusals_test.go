@@ -12,15 +12,10 @@ import (
 func flushedWorld(t *testing.T) (x *world, commits [3]pg.LSN) {
 	x = newWorld(t, rand.New(rand.NewPCG(1, 2)))
 	for i := range commits {
-		for range 60 {
-			x.step()
-		}
-		x.commit()
+		x.advance(60)
 		commits[i] = x.high
 	}
-	if err := x.s.Flush(); err != nil {
-		t.Fatal(err)
-	}
+	x.flush()
 	return x, commits
 }
 

@@ -60,13 +60,8 @@ func TestCollect(t *testing.T) {
 		}
 		var pins []pg.LSN
 		for range 4 {
-			for range 40 + rng.IntN(150) {
-				x.step()
-			}
-			x.commit()
-			if err := x.s.Flush(); err != nil {
-				t.Fatal(err)
-			}
+			x.advance(40 + rng.IntN(150))
+			x.flush()
 			var h pg.LSN
 			h, pins = collectOnce(x, testBranch, pins)
 			p, _ := x.s.Progress(testBranch)
@@ -118,10 +113,7 @@ func TestEvict(t *testing.T) {
 	evicted := 0
 	for range 6 {
 		for _, w := range []*world{b, a} {
-			for range 60 {
-				w.step()
-			}
-			w.commit()
+			w.advance(60)
 		}
 		for i := range placement.Shard(b.opt.Shards) {
 			x.fill(i)
@@ -184,9 +176,7 @@ func TestCutOffSizesAreCollected(t *testing.T) {
 			w.step()
 		}
 		w.commit()
-		if err := w.s.Flush(); err != nil {
-			t.Fatal(err)
-		}
+		w.flush()
 	}
 	entries := func() (n int) {
 		if err := a.s.Sizes(context.Background(), testBranch, fork, func(SizeVersion) error { n++; return nil }); err != nil {
@@ -198,7 +188,7 @@ func TestCutOffSizesAreCollected(t *testing.T) {
 	if err := a.s.SetHorizon(testBranch, a.high, nil); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := a.s.Collect(context.Background(), testBranch, CollectOptions{BytesPerSecond: 1 << 40, Worth: 1e-9}); err != nil {
+	if _, err := a.s.Collect(context.Background(), testBranch, eagerly); err != nil {
 		t.Fatal(err)
 	}
 	if n := entries(); n > 7 {
@@ -211,7 +201,7 @@ func TestCutOffSizesAreCollected(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	a.s.SetSource(only{b})
+	a.s.SetSource(b.s)
 	defer a.s.SetSource(nil)
 	for k := range a.m.pages {
 		if err := samePage(a.s, k, a.high, a.m.pageAt(k, a.high)); err != nil {
@@ -224,11 +214,4 @@ func TestCutOffSizesAreCollected(t *testing.T) {
 	a.check()
 	b.close()
 	a.close()
-}
-
-// only is one store as a source.
-type only struct{ w *world }
-
-func (o only) Versions(ctx context.Context, branch uint32, key pg.PageKey, at pg.LSN) ([]PageVersion, error) {
-	return o.w.s.Versions(ctx, branch, key, at)
 }

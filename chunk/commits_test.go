@@ -15,12 +15,6 @@ import (
 // Every transaction above the horizon is found by its id: one that ran for long, one beside the horizon, and one just behind a fork whose parent was collected.
 func TestCommitOfXID(t *testing.T) {
 	rng := rand.New(rand.NewPCG(randtest.Seed(t), 1))
-	must := func(err error) {
-		t.Helper()
-		if err != nil {
-			t.Fatal(err)
-		}
-	}
 	const n, first, child = 1000, pg.LSN(1 << 24), testBranch + 1
 	lsnOf := func(i int) pg.LSN { return first + pg.LSN(i+1)*4000 }
 	xids := make([]pg.TransactionID, n)
@@ -33,21 +27,21 @@ func TestCommitOfXID(t *testing.T) {
 	write := func(w *Writer, from int) {
 		defer w.Close()
 		for i := from; i < n; i++ {
-			must(w.Transaction(redo.TransactionEnd{Commit: true, XID: xids[i]}, lsnOf(i)-8, lsnOf(i)))
+			noError(t, w.Transaction(redo.TransactionEnd{Commit: true, XID: xids[i]}, lsnOf(i)-8, lsnOf(i)))
 		}
-		must(w.Commit(Progress{Start: first, Consistent: first, Readable: lsnOf(n), Resume: lsnOf(n)}))
+		noError(t, w.Commit(Progress{Start: first, Consistent: first, Readable: lsnOf(n), Resume: lsnOf(n)}))
 	}
 	s, w := openWriter(t, testOptions(vfs.NewMem()))
 	write(w, 0)
 	const fork = n / 2
-	must(s.Fork(testBranch, child, lsnOf(fork)))
+	noError(t, s.Fork(testBranch, child, lsnOf(fork)))
 	w, err := s.Writer(child)
-	must(err)
+	noError(t, err)
 	write(w, fork+1)
 	for _, horizon := range []int{0, 100 + rng.IntN(300), 700 + rng.IntN(200)} {
-		must(errors.Join(s.Flush(), s.SetHorizon(testBranch, lsnOf(horizon), nil)))
-		_, err := s.Collect(t.Context(), testBranch, CollectOptions{Worth: 1e-9, BytesPerSecond: 1 << 40})
-		must(err)
+		noError(t, errors.Join(s.Flush(), s.SetHorizon(testBranch, lsnOf(horizon), nil)))
+		_, err := s.Collect(t.Context(), testBranch, eagerly)
+		noError(t, err)
 		for branch, from := range map[uint32]int{testBranch: horizon, child: min(horizon, fork)} {
 			for i := from + 1; i < n; i++ {
 				if c, ok, err := s.CommitOfXID(branch, xids[i]); err != nil || !ok || c.End != lsnOf(i) {
@@ -56,6 +50,6 @@ func TestCommitOfXID(t *testing.T) {
 			}
 		}
 		_, err = s.Check(t.Context(), func(v Violation) { t.Errorf("%+v", v) })
-		must(err)
+		noError(t, err)
 	}
 }

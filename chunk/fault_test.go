@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"math/rand/v2"
 	"os"
 	"path/filepath"
@@ -84,7 +85,7 @@ func flippedCopies(x *world) func(bits int) (*Store, error) {
 	clone := x.fs.CrashClone(vfs.CrashCloneCfg{})
 	copyFS(x.t, clone, "store", vfs.NewMem(), files)
 	var tables []string
-	for _, path := range slices.Sorted(mapKeys(files)) {
+	for _, path := range slices.Sorted(maps.Keys(files)) {
 		if strings.HasSuffix(path, ".sst") && strings.Contains(path, "pebble") {
 			tables = append(tables, path)
 		}
@@ -110,10 +111,7 @@ func TestFlippedBits(t *testing.T) {
 	x := newWorld(t, rng)
 	x.opt.testBlockSize = 1 << 10
 	x.reopen()
-	for range 150 {
-		x.step()
-	}
-	x.commit()
+	x.advance(150)
 	lsns := []pg.LSN{x.high, x.randomLSN()}
 	x.compareAt(lsns[1])
 	x.w.Close()
@@ -123,7 +121,7 @@ func TestFlippedBits(t *testing.T) {
 	files := map[string][]byte{}
 	copyFS(t, x.fs, "store", vfs.NewMem(), files)
 	var tables, others []string
-	for _, path := range slices.Sorted(mapKeys(files)) {
+	for _, path := range slices.Sorted(maps.Keys(files)) {
 		switch {
 		case len(files[path]) == 0 || strings.HasSuffix(path, "/PID"):
 		case strings.HasSuffix(path, ".sst"):
@@ -253,10 +251,7 @@ func TestDiskFull(t *testing.T) {
 	}
 	x.w = nil
 	x.open()
-	for range 100 {
-		x.step()
-	}
-	x.commit()
+	x.advance(100)
 	for round := range 3 {
 		full.Store(true)
 		var err error
@@ -323,19 +318,13 @@ func TestReserve(t *testing.T) {
 	disk.free.Store(1 << 30)
 	opt := testOptions(disk)
 	opt.ReserveBytes = 3 << 20
-	s, err := Open(opt)
-	if err != nil {
-		t.Fatal(err)
-	}
+	s := mustOpen(t, opt)
 	defer s.Close()
 	st, err := disk.Stat("store/RESERVE")
 	if err != nil || st.Size() != opt.ReserveBytes {
 		t.Fatalf("reserve: %v %v", st, err)
 	}
-	w, err := s.Writer(1)
-	if err != nil {
-		t.Fatal(err)
-	}
+	w := mustWriter(t, s, 1)
 	defer w.Close()
 	if err := w.Create(pg.RelFork{Spc: 1663, DB: 5, Rel: 1}, 8); err != nil {
 		t.Fatal(err)
@@ -369,7 +358,7 @@ func TestConcurrentReads(t *testing.T) {
 	}
 	x.step()
 	x.commit()
-	keys := slices.SortedFunc(mapKeys(x.m.pages), pg.PageKey.Compare)
+	keys := slices.SortedFunc(maps.Keys(x.m.pages), pg.PageKey.Compare)
 	ctx, cancel := context.WithCancel(context.Background())
 	var wg sync.WaitGroup
 	var reads atomic.Int64
@@ -416,19 +405,13 @@ func TestConcurrentReads(t *testing.T) {
 }
 
 func TestWait(t *testing.T) {
-	s, err := Open(testOptions(vfs.NewMem()))
-	if err != nil {
-		t.Fatal(err)
-	}
+	s := mustOpen(t, testOptions(vfs.NewMem()))
 	ctx := context.Background()
 	got := make(chan error, 3)
 	for _, lsn := range []pg.LSN{50, 100, 200} {
 		go func() { got <- s.Wait(ctx, 1, lsn) }()
 	}
-	w, err := s.Writer(1)
-	if err != nil {
-		t.Fatal(err)
-	}
+	w := mustWriter(t, s, 1)
 	if err := w.Commit(Progress{Readable: 100}); err != nil {
 		t.Fatal(err)
 	}
@@ -460,10 +443,7 @@ func TestWait(t *testing.T) {
 func TestDirectory(t *testing.T) {
 	opt := testOptions(vfs.Default)
 	opt.Dir = filepath.Join(t.TempDir(), "a", "store")
-	s, err := Open(opt)
-	if err != nil {
-		t.Fatal(err)
-	}
+	s := mustOpen(t, opt)
 	if _, err := Open(opt); !errors.Is(err, ErrLocked) || !strings.Contains(err.Error(), fmt.Sprintf("process %d", os.Getpid())) {
 		t.Errorf("a second store on the directory: %v", err)
 	}
@@ -508,9 +488,7 @@ func TestDirectory(t *testing.T) {
 	if err := os.WriteFile(format, was, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if s, err = Open(opt); err != nil {
-		t.Fatal(err)
-	}
+	s = mustOpen(t, opt)
 	check(t, s, nil)
 	if err := s.Close(); err != nil {
 		t.Fatal(err)
@@ -519,10 +497,7 @@ func TestDirectory(t *testing.T) {
 
 // TestInterval tries reads outside the interval for which a branch is complete.
 func TestInterval(t *testing.T) {
-	s, err := Open(testOptions(vfs.NewMem()))
-	if err != nil {
-		t.Fatal(err)
-	}
+	s := mustOpen(t, testOptions(vfs.NewMem()))
 	defer s.Close()
 	k := benchKey(3)
 	page := make(pg.Page, pg.BlockSize)
@@ -536,10 +511,7 @@ func TestInterval(t *testing.T) {
 		}
 	}
 	expect(100, ErrNoBranch)
-	w, err := s.Writer(1)
-	if err != nil {
-		t.Fatal(err)
-	}
+	w := mustWriter(t, s, 1)
 	defer w.Close()
 	if _, err := s.Writer(1); !errors.Is(err, ErrBusy) {
 		t.Errorf("a second writer: %v", err)
@@ -573,18 +545,12 @@ func TestInterval(t *testing.T) {
 // TestDropBranch forgets one branch and leaves another, and the number can be used again.
 func TestDropBranch(t *testing.T) {
 	fs := vfs.NewMem()
-	s, err := Open(testOptions(fs))
-	if err != nil {
-		t.Fatal(err)
-	}
+	s := mustOpen(t, testOptions(fs))
 	rng := rand.New(rand.NewPCG(1, 1))
 	k := benchKey(1)
 	fill := func(branch uint32) pg.Page {
 		t.Helper()
-		w, err := s.Writer(branch)
-		if err != nil {
-			t.Fatal(err)
-		}
+		w := mustWriter(t, s, branch)
 		defer w.Close()
 		page := heapPage(rng)
 		if err := w.Image(k, 100, Origin{}, page); err != nil {
@@ -636,9 +602,7 @@ func TestDropBranch(t *testing.T) {
 	if err := s.Close(); err != nil {
 		t.Fatal(err)
 	}
-	if s, err = Open(testOptions(fs)); err != nil {
-		t.Fatal(err)
-	}
+	s = mustOpen(t, testOptions(fs))
 	if got := s.Branches(); !slices.Equal(got, []uint32{2}) {
 		t.Errorf("branches: %v", got)
 	}
@@ -654,14 +618,8 @@ func TestChainsAreBounded(t *testing.T) {
 	var applied atomic.Int64
 	opt.Redoer = countingRedo{&applied}
 	opt.PageCacheBytes = -1
-	s, err := Open(opt)
-	if err != nil {
-		t.Fatal(err)
-	}
-	w, err := s.Writer(1)
-	if err != nil {
-		t.Fatal(err)
-	}
+	s := mustOpen(t, opt)
+	w := mustWriter(t, s, 1)
 	rng := rand.New(rand.NewPCG(1, 1))
 	keys := []pg.PageKey{benchKey(0), pg.SLRUPage(pg.Xact, 3)}
 	want := map[pg.PageKey]map[pg.LSN]pg.Page{}
@@ -745,18 +703,13 @@ func (c countingRedo) Redo(page pg.Page, key pg.PageKey, lsn pg.LSN, init bool, 
 func TestRecordFedAgain(t *testing.T) {
 	h := newHandmade(t)
 	h.write(testBranch, pageK, 0x110)
-	w, err := h.s.Writer(testBranch)
-	if err != nil {
-		t.Fatal(err)
-	}
+	w := mustWriter(t, h.s, testBranch)
 	if err := errors.Join(w.Image(pageK, 0x120, Origin{}, image(0x120)), w.Commit(Progress{Start: 0x100, Consistent: 0x100, Readable: 0x120, Resume: 0x120}),
 		w.Image(pageJ, 0x130, Origin{}, image(0x130)), w.gathered()); err != nil {
 		t.Fatal(err)
 	}
 	w.Close()
-	if w, err = h.s.Writer(testBranch); err != nil {
-		t.Fatal(err)
-	}
+	w = mustWriter(t, h.s, testBranch)
 	defer w.Close()
 	grown := pageK
 	grown.Block += 7

@@ -4,11 +4,10 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"maps"
 	"math/rand/v2"
 	"slices"
 	"testing"
-
-	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"everpage/cluster/placement"
 	"everpage/deploy/test/randtest"
@@ -35,18 +34,11 @@ func newFleet(t testing.TB, rng *rand.Rand, n int) *fleet {
 	first.step()
 	first.commit()
 	// A crash must not leave a fleet of which nobody knows the branch: nobody could join it any more.
-	if err := first.s.Flush(); err != nil {
-		t.Fatal(err)
-	}
+	first.flush()
 	x.nodes = append(x.nodes, first)
 	for range n - 1 {
-		w := &world{t: t, rng: rng, fs: vfs.NewCrashableMem(), m: first.m, g: first.g}
-		w.opt = testOptions(w.fs)
-		s, err := Open(w.opt)
-		if err != nil {
-			t.Fatal(err)
-		}
-		w.s = s
+		w := unopenedWorld(t, first.g)
+		w.s = mustOpen(t, w.opt)
 		x.nodes = append(x.nodes, w)
 	}
 	return x
@@ -62,13 +54,7 @@ func newTwins(t testing.TB, rng *rand.Rand) *fleet {
 	}
 	a.commit()
 	for _, k := range allShards(a) {
-		var buf bytes.Buffer
-		if _, err := a.s.ExportLayer(context.Background(), LayerSpec{Branch: testBranch, Shard: k}, &buf); err != nil {
-			t.Fatal(err)
-		}
-		if _, err := b.s.ImportLayer(context.Background(), &buf); err != nil {
-			t.Fatal(err)
-		}
+		copyLayer(t, a.s, b.s, LayerSpec{Branch: testBranch, Shard: k})
 	}
 	return x
 }
@@ -215,7 +201,7 @@ func (x *fleet) evict(w *world) (evicted int) {
 
 // chunk is one of those that the history has pages of.
 func (x *fleet) chunk() placement.Chunk {
-	keys := slices.SortedFunc(mapKeys(x.nodes[0].m.pages), pg.PageKey.Compare)
+	keys := slices.SortedFunc(maps.Keys(x.nodes[0].m.pages), pg.PageKey.Compare)
 	return placement.ChunkOf(keys[x.rng.IntN(len(keys))], x.nodes[0].opt.SegmentBlocks)
 }
 
@@ -326,6 +312,24 @@ func (x *fleet) VersionsFrom(ctx context.Context, branch uint32, first pg.PageKe
 	return lists, nil
 }
 
+// comparePage requires that a store returns the model's page, or refuses one that it does not cover.
+func (x *fleet) comparePage(w *world, k pg.PageKey, lsn pg.LSN) {
+	err := samePage(w.s, k, lsn, w.m.pageAt(k, lsn))
+	var away *NotHereError
+	switch {
+	case err == nil:
+		x.right++
+	case errors.As(err, &away):
+		x.away++
+		if have := w.s.ChunkCoverage(testBranch, placement.ChunkOf(k, w.opt.SegmentBlocks)); have.answers(lsn) && away.Have == have {
+			x.t.Fatalf("%s at %s is covered by %+v: %v", k, lsn, have, err)
+		}
+	default:
+		w.dump(k)
+		x.t.Fatal(err)
+	}
+}
+
 // compare reads all pages at a few LSNs from every store: each answer is the model's, or none; covered pages are answered.
 func (x *fleet) compare() {
 	for _, w := range x.nodes {
@@ -335,20 +339,7 @@ func (x *fleet) compare() {
 		for range 2 {
 			lsn := w.randomLSN()
 			for k := range w.m.pages {
-				err := samePage(w.s, k, lsn, w.m.pageAt(k, lsn))
-				var away *NotHereError
-				switch {
-				case err == nil:
-					x.right++
-				case errors.As(err, &away):
-					x.away++
-					if have := w.s.ChunkCoverage(testBranch, placement.ChunkOf(k, w.opt.SegmentBlocks)); have.answers(lsn) && away.Have == have {
-						x.t.Fatalf("%s at %s is covered by %+v: %v", k, lsn, have, err)
-					}
-				default:
-					w.dump(k)
-					x.t.Fatal(err)
-				}
+				x.comparePage(w, k, lsn)
 			}
 			for f := range w.m.sizes {
 				want := w.m.sizeAt(f, lsn)

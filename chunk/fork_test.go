@@ -1,28 +1,20 @@
 package chunk
 
 import (
-	"bytes"
-	"context"
 	"errors"
 	"math/rand/v2"
 	"testing"
 
-	"github.com/cockroachdb/pebble/v2/vfs"
-
 	"everpage/cluster/placement"
 	"everpage/deploy/test/randtest"
-	"everpage/wal/pg"
 )
 
 const parentBranch = 6
 
 // forked is a world whose branch forked off another one, which has gone its own way since.
 func forked(t testing.TB, rng *rand.Rand) *world {
-	const start = pg.LSN(0x1_F000_0000)
-	m := newModel(start)
-	x := &world{t: t, rng: rng, fs: vfs.NewCrashableMem(), m: m, g: &generator{rng: rng, m: m, lsn: start}}
-	x.opt = testOptions(x.fs)
-	x.g.base()
+	x := unopenedWorld(t, newHistory(rng))
+	m, start := x.m, x.m.start
 	for range 50 + rng.IntN(150) {
 		m.run(x.g.next())
 	}
@@ -34,15 +26,8 @@ func forked(t testing.TB, rng *rand.Rand) *world {
 	for range rng.IntN(100) {
 		other.run(g.next())
 	}
-	s, err := Open(x.opt)
-	if err != nil {
-		t.Fatal(err)
-	}
-	x.s = s
-	w, err := s.Writer(parentBranch)
-	if err != nil {
-		t.Fatal(err)
-	}
+	x.s = mustOpen(t, x.opt)
+	w := mustWriter(t, x.s, parentBranch)
 	for i, r := range other.recs {
 		if err := feed(w, r); err != nil {
 			t.Fatal(err)
@@ -54,7 +39,7 @@ func forked(t testing.TB, rng *rand.Rand) *world {
 		}
 	}
 	w.Close()
-	if err := s.Fork(parentBranch, testBranch, m.recs[len(m.recs)-1].lsn); err != nil {
+	if err := x.s.Fork(parentBranch, testBranch, m.recs[len(m.recs)-1].lsn); err != nil {
 		t.Fatal(err)
 	}
 	x.resume()
@@ -74,10 +59,7 @@ func testFork(t *testing.T, rounds int) {
 		x.compareAt(x.high)
 		x.compareAt(x.randomLSN())
 		for range 4 {
-			for range rng.IntN(80) {
-				x.step()
-			}
-			x.commit()
+			x.advance(rng.IntN(80))
 			for range 2 {
 				x.compareAt(x.randomLSN())
 			}
@@ -105,33 +87,16 @@ func testFork(t *testing.T, rounds int) {
 
 // copied is a store that has got all branches of another one by layers.
 func copied(x *world) *world {
-	t, ctx := x.t, context.Background()
-	y := &world{t: t, rng: x.rng, fs: vfs.NewCrashableMem(), m: x.m, g: x.g}
-	y.opt = testOptions(y.fs)
-	s, err := Open(y.opt)
-	if err != nil {
-		t.Fatal(err)
-	}
-	y.s = s
+	t := x.t
+	y := unopenedWorld(t, x.g)
+	y.s = mustOpen(t, y.opt)
 	for _, b := range []uint32{parentBranch, testBranch} {
-		var buf bytes.Buffer
-		if _, err := x.s.ExportMetadata(ctx, b, 0, 0, &buf); err != nil {
-			t.Fatal(err)
-		}
-		if _, err := s.ImportMetadata(ctx, b, &buf); err != nil {
-			t.Fatal(err)
-		}
+		copyMetadata(t, x.s, y.s, b)
 		for i := range placement.Shard(y.opt.Shards) {
-			if _, err := s.Own(b, i); err != nil {
+			if _, err := y.s.Own(b, i); err != nil {
 				t.Fatal(err)
 			}
-			buf.Reset()
-			if _, err := x.s.ExportLayer(ctx, LayerSpec{Branch: b, Shard: i}, &buf); err != nil {
-				t.Fatal(err)
-			}
-			if _, err := s.ImportLayer(ctx, &buf); err != nil {
-				t.Fatal(err)
-			}
+			copyLayer(t, x.s, y.s, LayerSpec{Branch: b, Shard: i})
 		}
 	}
 	y.resume()

@@ -1,7 +1,6 @@
 package chunk
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"math/rand/v2"
@@ -34,10 +33,7 @@ func TestHistoryOfEvictedVersions(t *testing.T) {
 	defer a.close()
 	defer b.close()
 	for _, w := range []*world{b, a} {
-		for range 200 {
-			w.step()
-		}
-		w.commit()
+		w.advance(200)
 	}
 	if err := errors.Join(a.s.Flush(), b.s.Flush()); err != nil {
 		t.Fatal(err)
@@ -79,13 +75,7 @@ func TestHistoryOfEvictedVersions(t *testing.T) {
 	}
 	compare("evicted")
 	for _, shard := range allShards(a) {
-		var layer bytes.Buffer
-		if _, err := a.s.ExportLayer(ctx, LayerSpec{Branch: testBranch, Shard: shard, From: middle}, &layer); err != nil {
-			t.Fatal(err)
-		}
-		if _, err := b.s.ImportLayer(ctx, &layer); err != nil {
-			t.Fatal(err)
-		}
+		copyLayer(t, a.s, b.s, LayerSpec{Branch: testBranch, Shard: shard, From: middle})
 		if have := b.s.Coverage(testBranch, shard); !have.Complete || have.From != middle {
 			t.Fatalf("shard %d has %+v, want all from %s", shard, have, middle)
 		}

@@ -38,13 +38,8 @@ func TestHorizonMovesWhileCollecting(t *testing.T) {
 	hook := &createHook{}
 	x.wrap = func(fs vfs.FS) vfs.FS { hook.FS = fs; return hook }
 	x.reopen()
-	for range 300 {
-		x.step()
-	}
-	x.commit()
-	if err := x.s.Flush(); err != nil {
-		t.Fatal(err)
-	}
+	x.advance(300)
+	x.flush()
 	first := x.m.start + (x.high-x.m.start)/4
 	if err := x.s.SetHorizon(testBranch, first, nil); err != nil {
 		t.Fatal(err)
@@ -57,7 +52,7 @@ func TestHorizonMovesWhileCollecting(t *testing.T) {
 	}
 	x.step()
 	x.commit()
-	if _, err := x.s.Collect(context.Background(), testBranch, CollectOptions{BytesPerSecond: 1 << 40, Worth: 1e-9}); err != nil {
+	if _, err := x.s.Collect(context.Background(), testBranch, eagerly); err != nil {
 		t.Fatal(err)
 	}
 	if hook.next != nil {
@@ -83,15 +78,7 @@ var pageK, pageJ = pg.PageKey{Spc: 1663, DB: 5, Rel: 100, Block: 3}, pg.PageKey{
 	Spc: 1663, DB: 5, Rel: 200, Block: 4}
 
 func newHandmade(t testing.TB) *handmade {
-	s, err := Open(testOptions(vfs.NewMem()))
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() {
-		if err := s.Close(); err != nil {
-			t.Error(err)
-		}
-	})
+	s := cleanStore(t, testOptions(vfs.NewMem()))
 	return &handmade{t, s}
 }
 
@@ -107,12 +94,9 @@ func image(lsn pg.LSN) pg.Page {
 // write writes an image of a page.
 func (h *handmade) write(branch uint32, key pg.PageKey, lsn pg.LSN) {
 	h.t.Helper()
-	w, err := h.s.Writer(branch)
-	if err != nil {
-		h.t.Fatal(err)
-	}
+	w := mustWriter(h.t, h.s, branch)
 	defer w.Close()
-	err = w.Image(key, lsn, Origin{}, image(lsn))
+	err := w.Image(key, lsn, Origin{}, image(lsn))
 	if err = errors.Join(err, w.Commit(Progress{Start: 0x100, Consistent: 0x100, Readable: lsn, Resume: lsn})); err != nil {
 		h.t.Fatal(err)
 	}
@@ -130,25 +114,13 @@ func (h *handmade) reads(branch uint32, key pg.PageKey, at, want pg.LSN) error {
 	return nil
 }
 
-// copySmallTo brings what is small of a branch to another store.
-func (h *handmade) copySmallTo(to *handmade, branch uint32) {
-	h.t.Helper()
-	var b bytes.Buffer
-	if _, err := h.s.ExportMetadata(context.Background(), branch, 0, 0, &b); err != nil {
-		h.t.Fatal(err)
-	}
-	if _, err := to.s.ImportMetadata(context.Background(), branch, &b); err != nil {
-		h.t.Fatal(err)
-	}
-}
-
 func (h *handmade) horizon(branch uint32, at pg.LSN) Collected {
 	h.t.Helper()
 	err := h.s.Flush()
 	if err = errors.Join(err, h.s.SetHorizon(branch, at, nil)); err != nil {
 		h.t.Fatal(err)
 	}
-	got, err := h.s.Collect(context.Background(), branch, CollectOptions{BytesPerSecond: 1 << 40, Worth: 1e-9})
+	got, err := h.s.Collect(context.Background(), branch, eagerly)
 	if err != nil {
 		h.t.Fatal(err)
 	}
@@ -160,7 +132,7 @@ func (h *handmade) horizon(branch uint32, at pg.LSN) Collected {
 func TestForkIsReadFromACollectedStore(t *testing.T) {
 	a, b := newHandmade(t), newHandmade(t)
 	a.write(parentBranch, pageK, 0x110)
-	a.copySmallTo(b, parentBranch)
+	copyMetadata(t, a.s, b.s, parentBranch)
 	var all []placement.Shard
 	for i := range placement.Shard(a.s.Shards()) {
 		all = append(all, i)
@@ -190,18 +162,12 @@ func TestForkIsReadFromACollectedStore(t *testing.T) {
 func TestChunksOfTheirOwnAreCollected(t *testing.T) {
 	a, b := newHandmade(t), newHandmade(t)
 	a.write(testBranch, pageK, 0x110)
-	a.copySmallTo(b, testBranch)
+	copyMetadata(t, a.s, b.s, testBranch)
 	k := placement.ChunkOf(pageK, a.s.SegmentBlocks())
 	if _, err := b.s.OwnChunk(testBranch, k); err != nil {
 		t.Fatal(err)
 	}
-	var layer bytes.Buffer
-	if _, err := a.s.ExportLayer(context.Background(), LayerSpec{Branch: testBranch, Chunk: &k}, &layer); err != nil {
-		t.Fatal(err)
-	}
-	if _, err := b.s.ImportLayer(context.Background(), &layer); err != nil {
-		t.Fatal(err)
-	}
+	copyLayer(t, a.s, b.s, LayerSpec{Branch: testBranch, Chunk: &k})
 	for lsn := pg.LSN(0x120); lsn < 0x200; lsn += 0x10 {
 		b.write(testBranch, pageK, lsn)
 	}
@@ -216,15 +182,9 @@ func TestChunksOfTheirOwnAreCollected(t *testing.T) {
 // That a page can't be made shows when it is read, and is told after a start without another read.
 func TestBrokenPagesAreKnownAfterAStart(t *testing.T) {
 	fs := vfs.NewMem()
-	s, err := Open(testOptions(fs))
-	if err != nil {
-		t.Fatal(err)
-	}
-	w, err := s.Writer(testBranch)
-	if err != nil {
-		t.Fatal(err)
-	}
-	err = errors.Join(w.Image(pageK, 0x110, Origin{}, image(0x110)), w.Delta(pageK, 0x120, Origin{}, BaseRequired, []byte("short")), // which toyRedo refuses
+	s := mustOpen(t, testOptions(fs))
+	w := mustWriter(t, s, testBranch)
+	err := errors.Join(w.Image(pageK, 0x110, Origin{}, image(0x110)), w.Delta(pageK, 0x120, Origin{}, BaseRequired, []byte("short")), // which toyRedo refuses
 		w.Commit(Progress{Start: 0x100, Consistent: 0x100, Readable: 0x200, Resume: 0x200}))
 	w.Close()
 	if err != nil {
@@ -237,9 +197,7 @@ func TestBrokenPagesAreKnownAfterAStart(t *testing.T) {
 	if err := s.Close(); err != nil {
 		t.Fatal(err)
 	}
-	if s, err = Open(testOptions(fs)); err != nil {
-		t.Fatal(err)
-	}
+	s = mustOpen(t, testOptions(fs))
 	defer s.Close()
 	told := 0
 	if err := s.DamagedPages(t.Context(), testBranch, 0x200, func(e *DamagedError) error {
@@ -255,10 +213,7 @@ func TestBrokenPagesAreKnownAfterAStart(t *testing.T) {
 // A branch whose progress can't be read is an error, and nothing that lies there of it is taken for what an interrupted import left.
 func TestUnreadableProgressSweepsNothing(t *testing.T) {
 	fs := vfs.NewMem()
-	s, err := Open(testOptions(fs))
-	if err != nil {
-		t.Fatal(err)
-	}
+	s := mustOpen(t, testOptions(fs))
 	h := &handmade{t, s}
 	h.write(testBranch, pageK, 0x110)
 	if err := s.Flush(); err != nil {
@@ -297,9 +252,7 @@ func TestUnreadableProgressSweepsNothing(t *testing.T) {
 	if err := errors.Join(db.Set(key, good, pebble.NoSync), db.Flush(), db.Close()); err != nil {
 		t.Fatal(err)
 	}
-	if s, err = Open(testOptions(fs)); err != nil {
-		t.Fatal(err)
-	}
+	s = mustOpen(t, testOptions(fs))
 	defer s.Close()
 	h.s = s
 	if err := h.reads(testBranch, pageK, 0x110, 0x110); err != nil {

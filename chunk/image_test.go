@@ -146,9 +146,7 @@ func TestImagesGoOn_Slow(t *testing.T) {
 			}
 		}
 		x.commit()
-		if err := x.s.Flush(); err != nil {
-			t.Fatal(err)
-		}
+		x.flush()
 		x.check()
 		x.compareAt(x.high)
 		x.close()

@@ -104,19 +104,17 @@ func TestReadBeginsWhileTablesAreReplaced(t *testing.T) {
 			w.step()
 		}
 		w.commit()
-		if err := w.s.Flush(); err != nil {
-			t.Fatal(err)
-		}
+		w.flush()
 	}
 	if err := a.s.SetHorizon(testBranch, a.m.recs[first+200].lsn, nil); err != nil {
 		t.Fatal(err)
 	}
 	reads.during(a.high, func() error {
-		_, err := a.s.Collect(context.Background(), testBranch, CollectOptions{BytesPerSecond: 1 << 40, Worth: 1e-9})
+		_, err := a.s.Collect(context.Background(), testBranch, eagerly)
 		return err
 	})
 	// Of what is given up the other store tells, what lies beyond it is here.
-	a.s.SetSource(only{b})
+	a.s.SetSource(b.s)
 	reads.during(a.high, func() error {
 		return a.s.EvictShards(context.Background(), testBranch, 0, slices.Repeat([]pg.LSN{a.m.recs[first+300].lsn}, int(a.opt.Shards)))
 	})
@@ -134,9 +132,7 @@ func TestDropBranchAlone(t *testing.T) {
 	x.step()
 	x.commit()
 	x.w.Close()
-	if err := x.s.Flush(); err != nil {
-		t.Fatal(err)
-	}
+	x.flush()
 	hook.next = func() { // the deletion is written
 		if x.s.tables.TryLock() {
 			x.s.tables.Unlock()

@@ -23,10 +23,7 @@ func TestImportKilled_Slow(t *testing.T) {
 	rng := rand.New(rand.NewPCG(randtest.Seed(t), 13))
 	x := newFleet(t, rng, 1)
 	first := x.nodes[0]
-	for range 250 {
-		first.step()
-	}
-	first.commit()
+	first.advance(250)
 	var small bytes.Buffer
 	if _, err := first.s.ExportMetadata(context.Background(), testBranch, 0, 0, &small); err != nil {
 		t.Fatal(err)
@@ -49,8 +46,7 @@ func TestImportKilled_Slow(t *testing.T) {
 		target, calls := rng.IntN(last)+1, 0
 		kill := rng.IntN(2) == 0
 		var clone *vfs.MemFS
-		w := &world{t: t, rng: rng, fs: vfs.NewCrashableMem(), m: first.m, g: first.g}
-		w.opt = testOptions(w.fs)
+		w := unopenedWorld(t, first.g)
 		var lock = make(chan struct{}, 1)
 		w.opt.FS = errorfs.Wrap(w.fs, errorfs.InjectorFunc(func(op errorfs.Op) error {
 			lock <- struct{}{}
@@ -107,9 +103,7 @@ func TestImportKilled_Slow(t *testing.T) {
 				t.Fatal(err)
 			}
 			w.fs, w.opt.FS = clone, clone
-			if w.s, err = Open(w.opt); err != nil {
-				t.Fatal(err)
-			}
+			w.s = mustOpen(t, w.opt)
 		} else if err != nil {
 			full++
 			if !errors.Is(err, syscall.ENOSPC) {
@@ -149,10 +143,7 @@ func TestImportSmallKilled(t *testing.T) {
 	rng := rand.New(rand.NewPCG(randtest.Seed(t), 25))
 	x := newFleet(t, rng, 1)
 	first, ctx := x.nodes[0], context.Background()
-	for range 150 {
-		first.step()
-	}
-	first.commit()
+	first.advance(150)
 	var small bytes.Buffer
 	if _, err := first.s.ExportMetadata(ctx, testBranch, 0, 0, &small); err != nil {
 		t.Fatal(err)
@@ -174,10 +165,7 @@ func TestImportSmallKilled(t *testing.T) {
 			}
 			return nil
 		}))
-		s, err := Open(opt)
-		if err != nil {
-			t.Fatal(err)
-		}
+		s := mustOpen(t, opt)
 		count := func(on bool) {
 			lock <- struct{}{}
 			counting = on
@@ -196,9 +184,7 @@ func TestImportSmallKilled(t *testing.T) {
 		}
 		w := &world{t: t, rng: rng, fs: clone, m: first.m, g: first.g}
 		w.opt = testOptions(clone)
-		if w.s, err = Open(w.opt); err != nil {
-			t.Fatal(err)
-		}
+		w.s = mustOpen(t, w.opt)
 		check(t, w.s, nil)
 		switch joined(w) {
 		case true:

@@ -68,22 +68,17 @@ func (k *layerStack) merge(from, to int) *LayerFile {
 // restoredFrom is a store that has a world's metadata, and its pages from the stacks.
 func restoredFrom(x *world, stacks []*layerStack) *world {
 	t, ctx := x.t, x.t.Context()
-	y := &world{t: t, rng: x.rng, fs: vfs.NewCrashableMem(), m: x.m, g: x.g}
-	y.opt = testOptions(y.fs)
+	y := unopenedWorld(t, x.g)
+	y.s = mustOpen(t, y.opt)
 	must := func(_ any, err error) {
 		t.Helper()
 		if err != nil {
 			t.Fatal(err)
 		}
 	}
-	var err error
-	y.s, err = Open(y.opt)
-	must(nil, err)
 	for _, k := range stacks { // as in a recovery: a parent that is filled before its child exists is filled again
 		if k.shard == 0 {
-			var b bytes.Buffer
-			must(x.s.ExportMetadata(ctx, k.branch, 0, 0, &b))
-			must(y.s.ImportMetadata(ctx, k.branch, &b))
+			copyMetadata(t, x.s, y.s, k.branch)
 		}
 	}
 	for _, k := range stacks {
@@ -118,10 +113,7 @@ func TestMergeLayers_Slow(t *testing.T) {
 			}
 		}
 		for step := range 10 {
-			for range 5 + rng.IntN(40) {
-				x.step()
-			}
-			x.commit()
+			x.advance(5 + rng.IntN(40))
 			for _, k := range stacks {
 				k.extend()
 			}

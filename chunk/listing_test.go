@@ -15,18 +15,12 @@ func TestRelationsOfALongAncestry(t *testing.T) {
 		writes    = 40 // by each lineage
 		discarded = 10 // of those, by the next failover
 	)
-	check := func(err error) {
-		t.Helper()
-		if err != nil {
-			t.Fatal(err)
-		}
-	}
 	rng := rand.New(rand.NewPCG(1, 2))
 	s := newHandmade(t).s
 	history := []map[pg.RelFork]uint32{{}} // the sizes at start + i
 	for lineage := uint32(1); lineage <= 7; lineage++ {
 		w, err := s.Writer(lineage)
-		check(err)
+		noError(t, err)
 		for range writes {
 			lsn := start + pg.LSN(len(history))
 			sizes := maps.Clone(history[len(history)-1])
@@ -34,22 +28,22 @@ func TestRelationsOfALongAncestry(t *testing.T) {
 			key.Rel += rng.Uint32N(60)
 			key.Block = sizes[key.RelFork]
 			if rng.IntN(4) == 0 {
-				check(w.Drop(key.RelFork, lsn))
+				noError(t, w.Drop(key.RelFork, lsn))
 				delete(sizes, key.RelFork)
 			} else {
-				check(w.Image(key, lsn, Origin{}, image(lsn)))
+				noError(t, w.Image(key, lsn, Origin{}, image(lsn)))
 				sizes[key.RelFork]++
 			}
 			history = append(history, sizes)
-			check(w.Commit(Progress{Start: start, Consistent: start, Readable: lsn, Resume: lsn}))
+			noError(t, w.Commit(Progress{Start: start, Consistent: start, Readable: lsn, Resume: lsn}))
 			if rng.IntN(writes) == 0 {
-				check(s.Flush())
+				noError(t, s.Flush())
 			}
 		}
 		w.Close()
 		for i, want := range history {
 			got := map[pg.RelFork]uint32{}
-			check(s.Relations(t.Context(), lineage, start+pg.LSN(i), pg.RelFork{}, func(fork pg.RelFork, blocks uint32) error {
+			noError(t, s.Relations(t.Context(), lineage, start+pg.LSN(i), pg.RelFork{}, func(fork pg.RelFork, blocks uint32) error {
 				got[fork] = blocks
 				return nil
 			}))
@@ -58,6 +52,6 @@ func TestRelationsOfALongAncestry(t *testing.T) {
 			}
 		}
 		history = history[:len(history)-discarded]
-		check(s.Fork(lineage, lineage+1, start+pg.LSN(len(history)-1)))
+		noError(t, s.Fork(lineage, lineage+1, start+pg.LSN(len(history)-1)))
 	}
 }

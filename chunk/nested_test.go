@@ -29,26 +29,15 @@ func newNested(t testing.TB, most uint32) *nested {
 	t.Helper()
 	opt := testOptions(vfs.NewMem())
 	opt.testNested = most
-	s, err := Open(opt)
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() {
-		if err := s.Close(); err != nil {
-			t.Error(err)
-		}
-	})
-	return nestedIn(t, s)
+	return nestedIn(t, cleanStore(t, opt))
 }
 
 func nestedIn(t testing.TB, s *Store) *nested {
 	t.Helper()
-	w, err := s.Writer(testBranch)
-	if err != nil {
-		t.Fatal(err)
-	}
+	w := mustWriter(t, s, testBranch)
 	t.Cleanup(w.Close)
 	n := &nested{&handmade{t, s}, w, redo.DatabaseDir{Spc: 1663, DB: 5}, 0x100}
+	var err error
 	for b := range uint32(nestedBlocks) {
 		err = errors.Join(err, w.Image(n.page(b), n.lsn, Origin{}, image(n.lsn)))
 	}

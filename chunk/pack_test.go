@@ -13,7 +13,6 @@ import (
 	"everpage/chunk/format"
 
 	"github.com/cockroachdb/pebble/v2/objstorage/objstorageprovider"
-	"github.com/cockroachdb/pebble/v2/sstable"
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"everpage/deploy/test/randtest"
@@ -70,9 +69,7 @@ func (x *truth) add(t *testing.T, s *Store, n int, chosen func(object int) []pg.
 	if err != nil {
 		t.Fatal(err)
 	}
-	opt := database(s).opt.MakeWriterOptions(0, database(s).TableFormat())
-	opt.DisableValueBlocks = true
-	sw := sstable.NewWriter(objstorageprovider.NewFileWritable(f), opt)
+	sw := newTable(s, objstorageprovider.NewFileWritable(f))
 	w := format.PairWriter{Set: func(key, value []byte) error {
 		p, hi, ok := format.SplitKey(key)
 		if !ok || len(value) > format.MaxPack {
@@ -109,10 +106,7 @@ func (x *truth) add(t *testing.T, s *Store, n int, chosen func(object int) []pg.
 	if err := database(s).Ingest(context.Background(), []string{path}); err != nil {
 		t.Fatal(err)
 	}
-	s.mu.Lock()
-	s.gen++
-	s.publish()
-	s.mu.Unlock()
+	s.changed()
 }
 
 // TestOverlappingPacks puts arbitrary subsets of an object's versions into tables, in any order and more than once, and holds every read against
@@ -123,10 +117,7 @@ func TestOverlappingPacks(t *testing.T) {
 		rng := rand.New(rand.NewPCG(seed, uint64(round)))
 		opt := testOptions(vfs.NewMem())
 		opt.testBlockSize, opt.testWindow = 512<<rng.IntN(7), format.PackBucket
-		s, err := Open(opt)
-		if err != nil {
-			t.Fatal(err)
-		}
+		s := mustOpen(t, opt)
 		x := makeTruth(rng)
 		have := make([]map[pg.LSN]bool, len(x.objects))
 		for i := range have {
@@ -163,10 +154,7 @@ func TestOverlappingPacks(t *testing.T) {
 				if err := database(s).Compact(context.Background(), []byte{0}, []byte{0xFF}, false); err != nil {
 					t.Fatal(err)
 				}
-				s.mu.Lock()
-				s.gen++
-				s.publish()
-				s.mu.Unlock()
+				s.changed()
 			}
 			x.compare(t, s, rng, have)
 			if t.Failed() {

@@ -15,9 +15,7 @@ import (
 // pin has a store take a horizon and its pins as a node does, and collects.
 func (x *world) pin(horizon pg.LSN, pins ...pg.LSN) {
 	x.t.Helper()
-	if err := x.s.Flush(); err != nil {
-		x.t.Fatal(err)
-	}
+	x.flush()
 	p, ok := x.s.Durable(testBranch)
 	if !ok || horizon < p.Horizon || horizon > p.Resume {
 		return
@@ -25,7 +23,7 @@ func (x *world) pin(horizon pg.LSN, pins ...pg.LSN) {
 	if err := x.s.SetHorizon(testBranch, horizon, slices.DeleteFunc(slices.Clone(pins), func(at pg.LSN) bool { return !p.Retains(at) })); err != nil {
 		x.t.Fatal(err)
 	}
-	if _, err := x.s.Collect(x.t.Context(), testBranch, CollectOptions{BytesPerSecond: 1 << 40, Worth: 1e-9}); err != nil {
+	if _, err := x.s.Collect(x.t.Context(), testBranch, eagerly); err != nil {
 		x.t.Fatal(err)
 	}
 }
@@ -98,10 +96,7 @@ func TestPinsMove(t *testing.T) {
 	x := newFleet(t, rand.New(rand.NewPCG(randtest.Seed(t), 32)), 2)
 	a, b := x.nodes[0], x.nodes[1]
 	grow := func() pg.LSN {
-		for range 60 {
-			a.step()
-		}
-		a.commit()
+		a.advance(60)
 		return a.high
 	}
 	lasts, ended, horizon := grow(), grow(), grow()

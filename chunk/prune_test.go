@@ -14,24 +14,12 @@ import (
 	"everpage/wal/pg"
 )
 
-func noError(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
-
 // failedOver returns a world whose lineage has three ancestors, and a description of all four. Each ancestor has
 // records beyond the fork of its child.
 func failedOver(t *testing.T, rng *rand.Rand) (*world, []Retained) {
-	const start = pg.LSN(0x1_F000_0000)
-	m := newModel(start)
-	x := &world{t: t, rng: rng, fs: vfs.NewCrashableMem(), m: m, g: &generator{rng: rng, m: m, lsn: start}}
-	x.opt = testOptions(x.fs)
-	x.g.base()
-	var err error
-	x.s, err = Open(x.opt)
-	noError(t, err)
+	x := unopenedWorld(t, newHistory(rng))
+	m, start := x.m, x.m.start
+	x.s = mustOpen(t, x.opt)
 	var lineages []Retained
 	next := Retained{Branch: testBranch - 3}
 	for written := 0; next.Branch < testBranch; written = len(m.recs) {
@@ -80,10 +68,7 @@ func TestPrunedAncestors_Slow(t *testing.T) {
 			}
 		}
 		for step := range 2 {
-			for range 40 {
-				x.step()
-			}
-			x.commit()
+			x.advance(40)
 			lineages[3].Horizon = x.high
 			for _, k := range stacks {
 				k.extend()
@@ -119,7 +104,7 @@ func collectUpTo(t *testing.T, s *Store, l Retained) {
 	t.Helper()
 	noError(t, s.Flush())
 	noError(t, s.SetHorizon(l.Branch, l.Horizon, l.Pins))
-	_, err := s.Collect(t.Context(), l.Branch, CollectOptions{BytesPerSecond: 1 << 40, Worth: 1e-9})
+	_, err := s.Collect(t.Context(), l.Branch, eagerly)
 	noError(t, err)
 }
 

@@ -30,10 +30,7 @@ func refuseGrowth(fs vfs.FS, full *atomic.Bool) vfs.FS {
 
 func TestOpenOnAFullDisk(t *testing.T) {
 	x := newWorld(t, rand.New(rand.NewPCG(randtest.Seed(t), 3)))
-	for range 100 {
-		x.step()
-	}
-	x.commit()
+	x.advance(100)
 	var full atomic.Bool
 	x.wrap = func(fs vfs.FS) vfs.FS { return refuseGrowth(fs, &full) }
 	x.reopen()
@@ -71,10 +68,7 @@ func TestOpenOnAFullDisk(t *testing.T) {
 	}
 	x.w = nil
 	x.open()
-	for range 50 {
-		x.step()
-	}
-	x.commit()
+	x.advance(50)
 	x.reopen()
 	x.compareAt(x.high)
 	x.close()
@@ -113,10 +107,7 @@ func TestOpenWithoutRoomForTheManifest(t *testing.T) {
 func TestOrphanOnAFullDisk(t *testing.T) {
 	var full atomic.Bool
 	opt := testOptions(refuseGrowth(vfs.NewMem(), &full))
-	s, err := Open(opt)
-	if err != nil {
-		t.Fatal(err)
-	}
+	s := mustOpen(t, opt)
 	key, _ := branchRange(format.ClassPage, testBranch)
 	if err := database(s).Set(key.AppendKey(nil, 8), []byte("left over"), pebble.NoSync); err != nil {
 		t.Fatal(err)
@@ -126,10 +117,7 @@ func TestOrphanOnAFullDisk(t *testing.T) {
 	}
 
 	full.Store(true)
-	s, err = Open(opt)
-	if err != nil {
-		t.Fatal(err)
-	}
+	s = mustOpen(t, opt)
 	defer s.Close()
 	if _, err := s.Writer(testBranch); !errors.Is(err, ErrBusy) {
 		t.Errorf("got %v, want ErrBusy", err)

@@ -30,13 +30,8 @@ func TestReadRepair(t *testing.T) {
 	x := newWorld(t, rng)
 	x.opt.testBlockSize = 1 << 10
 	x.reopen()
-	for range 150 {
-		x.step()
-	}
-	x.commit()
-	if err := x.s.Flush(); err != nil {
-		t.Fatal(err)
-	}
+	x.advance(150)
+	x.flush()
 	flipped := flippedCopies(x)
 	lsns := []pg.LSN{x.high, x.randomLSN()}
 	mended, corrupt := uint64(0), 0

@@ -93,9 +93,7 @@ func TestSharedStoresMatchTheirModels(t *testing.T) {
 		x.step()
 		x.commit()
 		if i%200 == 100 {
-			if err := x.s.Flush(); err != nil {
-				t.Fatal(err)
-			}
+			x.flush()
 			x.crash()
 		}
 		if i%50 == 0 {

@@ -15,15 +15,7 @@ import (
 // TestTablesLikeStairs lays tables over each other like the steps of a stair: there are too many levels of them, but no key is under more than two, so the database
 // compacts nothing, and whoever waited for that would wait for ever.
 func TestTablesLikeStairs(t *testing.T) {
-	s, err := Open(testOptions(vfs.NewMem()))
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer func() {
-		if err := s.Close(); err != nil {
-			t.Error(err)
-		}
-	}()
+	s := cleanStore(t, testOptions(vfs.NewMem()))
 	for step := range 2 * maxSublevels {
 		for block := range 2 {
 			p := format.MakePrefix(format.ClassPage, 1, 1663, 5, 16384, 0, uint32(step+block))

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"math/rand/v2"
 	"slices"
 	"strconv"
@@ -47,18 +48,61 @@ type world struct {
 	high pg.LSN              // Readable as it must be
 }
 
+func noError(t testing.TB, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+func mustOpen(t testing.TB, opt Options) *Store {
+	t.Helper()
+	s, err := Open(opt)
+	noError(t, err)
+	return s
+}
+
+// cleanStore opens a store that must close without an error at the end of the test.
+func cleanStore(t testing.TB, opt Options) *Store {
+	t.Helper()
+	s := mustOpen(t, opt)
+	t.Cleanup(func() { noError(t, s.Close()) })
+	return s
+}
+
+func mustWriter(t testing.TB, s *Store, branch uint32) *Writer {
+	t.Helper()
+	w, err := s.Writer(branch)
+	noError(t, err)
+	return w
+}
+
+// copyMetadata creates a lineage of one store in another.
+func copyMetadata(t testing.TB, from, to *Store, branch uint32) {
+	t.Helper()
+	var layer bytes.Buffer
+	_, err := from.ExportMetadata(t.Context(), branch, 0, 0, &layer)
+	noError(t, err)
+	_, err = to.ImportMetadata(t.Context(), branch, &layer)
+	noError(t, err)
+}
+
+// copyLayer exports a base layer from one store, and imports it into another.
+func copyLayer(t testing.TB, from, to *Store, spec LayerSpec) {
+	t.Helper()
+	var layer bytes.Buffer
+	_, err := from.ExportLayer(t.Context(), spec, &layer)
+	noError(t, err)
+	_, err = to.ImportLayer(t.Context(), &layer)
+	noError(t, err)
+}
+
 // openWriter opens a store with a writer for its branch. Both are closed at the end of the test.
 func openWriter(t testing.TB, opt Options) (*Store, *Writer) {
 	t.Helper()
-	s, err := Open(opt)
-	if err != nil {
-		t.Fatal(err)
-	}
+	s := mustOpen(t, opt)
 	t.Cleanup(func() { s.Close() })
-	w, err := s.Writer(testBranch)
-	if err != nil {
-		t.Fatal(err)
-	}
+	w := mustWriter(t, s, testBranch)
 	t.Cleanup(w.Close)
 	return s, w
 }
@@ -68,12 +112,22 @@ func testPage(db, block uint32) pg.PageKey {
 	return pg.PageKey{Spc: 1663, DB: db, Rel: 16384, Block: block}
 }
 
-func newWorld(t testing.TB, rng *rand.Rand) *world {
+// newHistory returns a generator whose model has only a base import.
+func newHistory(rng *rand.Rand) *generator {
 	const start = pg.LSN(0x1_F000_0000)
-	m := newModel(start)
-	x := &world{t: t, rng: rng, fs: vfs.NewCrashableMem(), m: m, g: &generator{rng: rng, m: m, lsn: start}}
-	x.opt = testOptions(x.fs)
-	x.g.base()
+	g := &generator{rng: rng, m: newModel(start), lsn: start}
+	g.base()
+	return g
+}
+
+// unopenedWorld returns a world for a history, with an empty disk and no store yet.
+func unopenedWorld(t testing.TB, g *generator) *world {
+	fs := vfs.NewCrashableMem()
+	return &world{t: t, rng: g.rng, fs: fs, opt: testOptions(fs), m: g.m, g: g}
+}
+
+func newWorld(t testing.TB, rng *rand.Rand) *world {
+	x := unopenedWorld(t, newHistory(rng))
 	x.open()
 	return x
 }
@@ -158,6 +212,20 @@ func (x *world) commit() {
 	if got, ok := x.s.Progress(testBranch); !ok || got.Readable != x.high {
 		x.t.Fatalf("readable is %s, want %s", got.Readable, x.high)
 	}
+}
+
+// advance feeds and commits some records.
+func (x *world) advance(records int) {
+	x.t.Helper()
+	for range records {
+		x.step()
+	}
+	x.commit()
+}
+
+func (x *world) flush() {
+	x.t.Helper()
+	noError(x.t, x.s.Flush())
 }
 
 func (x *world) reopen() {
@@ -460,9 +528,7 @@ func testModel(t *testing.T, rounds, batches int) {
 				}
 				switch rng.IntN(12) {
 				case 0:
-					if err := x.s.Flush(); err != nil {
-						t.Fatal(err)
-					}
+					x.flush()
 				case 1:
 					x.reopen()
 				case 2:
@@ -496,10 +562,7 @@ func TestReplayLeavesContentUnchanged_Slow(t *testing.T) {
 func testReplay(t *testing.T, records, replays int) {
 	rng := rand.New(rand.NewPCG(randtest.Seed(t), 1))
 	x := newWorld(t, rng)
-	for range records {
-		x.step()
-	}
-	x.commit()
+	x.advance(records)
 	want := x.content()
 	for range replays {
 		x.from(x.committed() - 1)
@@ -514,9 +577,7 @@ func testReplay(t *testing.T, records, replays int) {
 			}
 		}
 		if rng.IntN(2) == 0 {
-			if err := x.s.Flush(); err != nil {
-				t.Fatal(err)
-			}
+			x.flush()
 		}
 		if got := x.content(); got != want {
 			t.Fatalf("content changed:\n%s", firstDifference(got, want))
@@ -529,7 +590,7 @@ func testReplay(t *testing.T, records, replays int) {
 // content prints all versions of sizes, and every page at every LSN at which it changed.
 func (x *world) content() string {
 	var b bytes.Buffer
-	keys := slices.SortedFunc(mapKeys(x.m.pages), pg.PageKey.Compare)
+	keys := slices.SortedFunc(maps.Keys(x.m.pages), pg.PageKey.Compare)
 	page := make(pg.Page, pg.BlockSize)
 	forks := map[pg.RelFork]bool{}
 	for _, k := range keys {
@@ -561,16 +622,6 @@ func (x *world) content() string {
 		fmt.Fprintf(&b, "%s %v\n", k, lsns)
 	}
 	return b.String()
-}
-
-func mapKeys[K comparable, V any](m map[K]V) func(yield func(K) bool) {
-	return func(yield func(K) bool) {
-		for k := range m {
-			if !yield(k) {
-				return
-			}
-		}
-	}
 }
 
 func firstDifference(a, b string) string {

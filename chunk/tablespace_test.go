@@ -15,10 +15,7 @@ func TestDroppedTablespace(t *testing.T) {
 	const spc = 2000
 	for _, older := range []bool{false, true} {
 		h := newHandmade(t)
-		w, err := h.s.Writer(testBranch)
-		if err != nil {
-			t.Fatal(err)
-		}
+		w := mustWriter(t, h.s, testBranch)
 		id, left, fresh := [2]uint32{spc}, pageK, pageK
 		left.Spc, fresh.Spc, fresh.Rel = spc, spc, 300
 		errs := []error{

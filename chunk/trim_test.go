@@ -45,9 +45,7 @@ func (x *trimmedPair) grow(records int) {
 	}
 	x.full.commit()
 	x.commit()
-	if err := x.s.Flush(); err != nil {
-		x.t.Fatal(err)
-	}
+	x.flush()
 	x.s.SetSource(x.full.s)
 }
 
@@ -152,14 +150,7 @@ func TestTrim_Slow(t *testing.T) {
 			low := max(p.Horizon, p.Fork)
 			x.pin(x.between(low, (low+x.high)/2), pins...)
 		case 1:
-			var layer bytes.Buffer
-			spec := LayerSpec{Branch: testBranch, Shard: placement.Shard(rng.Uint32N(x.opt.Shards))}
-			if _, err := x.full.s.ExportLayer(t.Context(), spec, &layer); err != nil {
-				t.Fatal(err)
-			}
-			if _, err := x.s.ImportLayer(t.Context(), &layer); err != nil {
-				t.Fatal(err)
-			}
+			copyLayer(t, x.full.s, x.s, LayerSpec{Branch: testBranch, Shard: placement.Shard(rng.Uint32N(x.opt.Shards))})
 		}
 		p, _ = x.s.Progress(testBranch)
 		from, _ := x.s.Since(testBranch, placement.Shard(rng.Uint32N(x.opt.Shards)))
@@ -265,11 +256,8 @@ func TestForkBelowTrimmed(t *testing.T) {
 			t.Fatal(err)
 		}
 		trim()
-		w, err := x.s.Writer(child)
-		if err != nil {
-			t.Fatal(err)
-		}
-		err = w.Commit(Progress{Start: x.m.start, Consistent: x.m.start, Readable: fork.at + 8, Resume: fork.at + 8})
+		w := mustWriter(t, x.s, child)
+		err := w.Commit(Progress{Start: x.m.start, Consistent: x.m.start, Readable: fork.at + 8, Resume: fork.at + 8})
 		if w.Close(); err != nil {
 			t.Fatal(err)
 		}

@@ -125,7 +125,7 @@ func (n *translator) packets(p net.PacketConn, to string) {
 
 // A node can be reached by others at an address that it does not have itself.
 func TestAdvertisedAddress(t *testing.T) {
-	w := &wire{nodes: map[string]*cluster.Cluster{}}
+	w := newWire()
 	cfg := config(t, w, "n1")
 	cfg.Advertise = "127.0.0.2"
 	a := start(t, w, cfg)
@@ -151,9 +151,7 @@ func TestAdvertisedAddress(t *testing.T) {
 		}
 		return b.IsLeader()
 	})
-	if _, err := b.Propose(t.Context(), &command.SetRetention{Bytes: 5}); err != nil {
-		t.Fatal(err)
-	}
+	b.propose(t, &command.SetRetention{Bytes: 5})
 	until(t, a, "what the other one proposed", func(s *cluster.State) bool { return s.RetentionBytes == 5 })
 	eventually(t, "connections and packets by the advertised address", func() bool { tcp, udp := n.seen(); return tcp > 0 && udp > 0 })
 	a.kill()

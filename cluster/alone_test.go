@@ -17,12 +17,8 @@ func slotOf(name string) (string, error) { return "everpage_main_" + name, nil }
 func TestOneNodeGoesOnAlone(t *testing.T) {
 	w, nodes := three(t)
 	a, b, c := nodes[0], nodes[1], nodes[2]
-	if _, err := a.Propose(t.Context(), &command.Attach{Conninfo: "host=x", SystemIdentifier: 7, Major: 15, WALSegmentSize: 16 << 20, Importer: a.ID()}); err != nil {
-		t.Fatal(err)
-	}
-	if _, err := a.Propose(t.Context(), &command.SetBranch{Number: 1, Timeline: 1, Start: 8, Imported: true, Importer: a.ID(), Main: true}); err != nil {
-		t.Fatal(err)
-	}
+	a.propose(t, &command.Attach{Conninfo: "host=x", SystemIdentifier: 7, Major: 15, WALSegmentSize: 16 << 20, Importer: a.ID()})
+	a.propose(t, &command.SetBranch{Number: 1, Timeline: 1, Start: 8, Imported: true, Importer: a.ID(), Main: true})
 	former := a.State().ID
 	until(t, b, "the branch", func(s *cluster.State) bool { return s.Main == 1 })
 	until(t, c, "the branch", func(s *cluster.State) bool { return s.Main == 1 })
@@ -41,22 +37,16 @@ func TestOneNodeGoesOnAlone(t *testing.T) {
 	if s.ID == former || len(s.Nodes) != 1 || s.Main != 1 || s.Map[7].Full()[0] != a.ID() || len(s.Left) != 2 || s.Former[0] != former {
 		t.Fatalf("alone it has %+v", s)
 	}
-	if _, err := a.Propose(t.Context(), &command.SetRetention{Retention: time.Hour}); err != nil {
-		t.Fatal(err)
-	}
+	a.propose(t, &command.SetRetention{Retention: time.Hour})
 
 	// The two who were given up come back, with a majority of the former cluster.
 	b.again(t)
 	c.again(t)
-	if _, err := b.Propose(t.Context(), &command.SetRetention{Retention: 2 * time.Hour}); err != nil {
-		t.Fatal(err)
-	}
+	b.propose(t, &command.SetRetention{Retention: 2 * time.Hour})
 	if got := a.State(); got.ID != s.ID || got.Retention != time.Hour {
 		t.Fatalf("the former cluster has led it back: %+v", got)
 	}
-	if _, err := a.Propose(t.Context(), &command.SetRetention{Retention: 3 * time.Hour}); err != nil {
-		t.Fatal(err)
-	}
+	a.propose(t, &command.SetRetention{Retention: 3 * time.Hour})
 	b.kill()
 	c.kill()
 

@@ -29,6 +29,8 @@ type wire struct {
 	nodes map[string]*cluster.Cluster
 }
 
+func newWire() *wire { return &wire{nodes: map[string]*cluster.Cluster{}} }
+
 var errUnreachable = errors.New("unreachable")
 
 func (w *wire) at(address string) (*cluster.Cluster, error) {
@@ -105,6 +107,13 @@ func (n *node) kill() {
 	}
 }
 
+func (n *node) propose(t *testing.T, c command.Command) {
+	t.Helper()
+	if _, err := n.Propose(t.Context(), c); err != nil {
+		t.Fatal(err)
+	}
+}
+
 func until(t *testing.T, n *node, what string, ok func(*cluster.State) bool) *cluster.State {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
@@ -118,7 +127,7 @@ func until(t *testing.T, n *node, what string, ok func(*cluster.State) bool) *cl
 
 // All nodes may be given the same list of members: a new one finds itself on it.
 func TestJoinListNamesTheNodeItself(t *testing.T) {
-	w := &wire{nodes: map[string]*cluster.Cluster{}}
+	w := newWire()
 	start(t, w, config(t, w, "n1"))
 	n := start(t, w, config(t, w, "n2", "page-n2", "page-n1"))
 	until(t, n, "both are members", func(s *cluster.State) bool { return len(s.Nodes) == 2 })
@@ -141,7 +150,7 @@ func eventually(t *testing.T, what string, ok func() bool) {
 }
 
 func three(t *testing.T) (*wire, []*node) {
-	w := &wire{nodes: map[string]*cluster.Cluster{}}
+	w := newWire()
 	a := start(t, w, config(t, w, "n1"))
 	b := start(t, w, config(t, w, "n2", "page-n1"))
 	c := start(t, w, config(t, w, "n3", "page-n2"))
@@ -165,7 +174,7 @@ func voters(t *testing.T, n *node) int {
 }
 
 func TestOneNodeIsUpAtOnce(t *testing.T) {
-	w := &wire{nodes: map[string]*cluster.Cluster{}}
+	w := newWire()
 	began := time.Now()
 	cfg := config(t, w, "n1")
 	cfg.RaftTimeout = 20 * time.Second // nobody's silence is waited for
@@ -192,15 +201,11 @@ func TestOneNodeIsUpAtOnce(t *testing.T) {
 func TestThreeNodesAgree(t *testing.T) {
 	_, nodes := three(t)
 	attach := &command.Attach{Conninfo: "host=x", SystemIdentifier: 7, Major: 15, WALSegmentSize: 16 << 20, Importer: nodes[0].ID()}
-	if _, err := nodes[2].Propose(t.Context(), attach); err != nil {
-		t.Fatal(err)
-	}
+	nodes[2].propose(t, attach)
 	if f := nodes[2].State().Follow; f.SystemIdentifier != 7 {
 		t.Fatalf("follow %+v", f)
 	}
-	if _, err := nodes[1].Propose(t.Context(), &command.SetBranch{Number: 1, Timeline: 3, Start: 8, Imported: true, Importer: nodes[0].ID(), Main: true}); err != nil {
-		t.Fatal(err)
-	}
+	nodes[1].propose(t, &command.SetBranch{Number: 1, Timeline: 3, Start: 8, Imported: true, Importer: nodes[0].ID(), Main: true})
 	seen := map[pg.TimelineID]bool{}
 	for i := range 9 {
 		tli, err := cluster.ProposeFor[pg.TimelineID](t.Context(), nodes[i%3].Cluster, &command.ReserveTimeline{})
@@ -221,9 +226,7 @@ func TestThreeNodesAgree(t *testing.T) {
 
 func TestLeaderIsKilled(t *testing.T) {
 	_, nodes := three(t)
-	if _, err := nodes[0].Propose(t.Context(), &command.SetRetention{Retention: time.Hour}); err != nil {
-		t.Fatal(err)
-	}
+	nodes[0].propose(t, &command.SetRetention{Retention: time.Hour})
 	leader := 0
 	for i, n := range nodes {
 		if n.IsLeader() {
@@ -232,9 +235,7 @@ func TestLeaderIsKilled(t *testing.T) {
 	}
 	a, b := nodes[(leader+1)%3], nodes[(leader+2)%3]
 	nodes[leader].kill()
-	if _, err := a.Propose(t.Context(), &command.SetRetention{Retention: 2 * time.Hour}); err != nil {
-		t.Fatal(err)
-	}
+	a.propose(t, &command.SetRetention{Retention: 2 * time.Hour})
 	until(t, b, "the other survivor hears", func(s *cluster.State) bool { return s.Retention == 2*time.Hour })
 	nodes[leader].again(t)
 	until(t, nodes[leader], "the killed one catches up", func(s *cluster.State) bool { return s.Retention == 2*time.Hour })
@@ -253,13 +254,11 @@ func TestLeaderIsKilled(t *testing.T) {
 		t.Fatal("one node of three agreed with itself")
 	}
 	b.again(t)
-	if _, err := a.Propose(t.Context(), &command.SetRetention{Retention: 3 * time.Hour}); err != nil {
-		t.Fatal(err)
-	}
+	a.propose(t, &command.SetRetention{Retention: 3 * time.Hour})
 }
 
 func TestWhoIsRefused(t *testing.T) {
-	w := &wire{nodes: map[string]*cluster.Cluster{}}
+	w := newWire()
 	key := []byte("0123456789abcdef")
 	cfg := config(t, w, "n1")
 	cfg.Key = key
@@ -336,14 +335,12 @@ func TestVotes(t *testing.T) {
 		servers, _ := nodes[0].Servers()
 		return voters(t, nodes[0]) == raft.MaxVoters && len(servers) == 7
 	})
-	if _, err := nodes[6].Propose(t.Context(), &command.SetRetention{Retention: time.Hour}); err != nil {
-		t.Fatal(err)
-	}
+	nodes[6].propose(t, &command.SetRetention{Retention: time.Hour})
 	for _, n := range nodes {
 		until(t, n, "all know what was agreed on", func(s *cluster.State) bool { return s.Retention == time.Hour })
 	}
 
-	x := &wire{nodes: map[string]*cluster.Cluster{}}
+	x := newWire()
 	a, b := start(t, x, config(t, x, "n1")), start(t, x, config(t, x, "n2", "page-n1"))
 	eventually(t, "both are seen", func() bool { alive, _ := a.Alive(b.ID()); return alive && len(a.State().Nodes) == 2 })
 	if n := voters(t, a); n != 1 {
@@ -361,12 +358,8 @@ func TestVotes(t *testing.T) {
 	if err := a.MayRemove(gone); err != nil {
 		t.Errorf("the dead one may not be removed: %v", err)
 	}
-	if _, err := a.Propose(t.Context(), &command.RemoveNode{ID: gone}); err != nil {
-		t.Fatal(err)
-	}
-	if _, err := a.Propose(t.Context(), &command.SetRetention{Retention: time.Minute}); err != nil {
-		t.Fatal(err)
-	}
+	a.propose(t, &command.RemoveNode{ID: gone})
+	a.propose(t, &command.SetRetention{Retention: time.Minute})
 
 	_, left3 := three(t)
 	dead, left := left3[2].ID(), left3[1].ID()
@@ -384,9 +377,7 @@ func TestNodesLeave(t *testing.T) {
 	w, nodes := three(t)
 	d := start(t, w, config(t, w, "n4", "page-n1"))
 	a := nodes[0]
-	if _, err := d.Propose(t.Context(), &command.RemoveNode{ID: nodes[2].ID()}); err != nil {
-		t.Fatal(err)
-	}
+	d.propose(t, &command.RemoveNode{ID: nodes[2].ID()})
 	nodes[2].kill()
 	until(t, a, "three are left", func(s *cluster.State) bool { return len(s.Nodes) == 3 })
 	eventually(t, "the vote goes to the fourth", func() bool {
@@ -402,9 +393,7 @@ func TestNodesLeave(t *testing.T) {
 		return false
 	})
 	for _, n := range []*node{nodes[1], d} {
-		if _, err := a.Propose(t.Context(), &command.RemoveNode{ID: n.ID()}); err != nil {
-			t.Fatal(err)
-		}
+		a.propose(t, &command.RemoveNode{ID: n.ID()})
 		eventually(t, "the log lets it go", func() bool { servers, _ := a.Servers(); return len(servers) == len(a.State().Nodes) })
 		n.kill()
 	}
@@ -426,7 +415,5 @@ func TestNodeComesBackElsewhere(t *testing.T) {
 	if !strings.HasPrefix(s.NodeNamed("n3").RaftAddress, "127.0.0.2:") {
 		t.Fatalf("node %+v", s.NodeNamed("n3"))
 	}
-	if _, err := n.Propose(t.Context(), &command.SetRetention{Retention: time.Minute}); err != nil {
-		t.Fatal(err)
-	}
+	n.propose(t, &command.SetRetention{Retention: time.Minute})
 }

@@ -84,7 +84,7 @@ func TestRemovedNodeStaysRemoved(t *testing.T) {
 
 func TestOnlyVoterMayStopOnceItIsRemoved(t *testing.T) {
 	t.Parallel()
-	w := &wire{nodes: map[string]*cluster.Cluster{}}
+	w := newWire()
 	a := start(t, w, config(t, w, "n1"))
 	b := start(t, w, config(t, w, "n2", "page-n1"))
 	if err := b.RemoveMember(t.Context(), command.RemoveNode{ID: a.ID()}, unchecked); err != nil {
@@ -146,7 +146,7 @@ func TestAllAddressesChange(t *testing.T) {
 
 func TestSingleNodeMoves(t *testing.T) {
 	t.Parallel()
-	w := &wire{nodes: map[string]*cluster.Cluster{}}
+	w := newWire()
 	a := start(t, w, config(t, w, "n1"))
 	a.kill()
 	a.cfg.Page, a.cfg.Raft, a.cfg.Gossip = "moved", "127.0.0.2:0", "127.0.0.2:0"
@@ -184,7 +184,7 @@ func TestVoterIsSetBack(t *testing.T) {
 
 func TestNodeIsSetBackToWhenItWasAlone(t *testing.T) {
 	t.Parallel()
-	w := &wire{nodes: map[string]*cluster.Cluster{}}
+	w := newWire()
 	a := start(t, w, config(t, w, "n1"))
 	setBack := snapshot(t, a)
 	b := start(t, w, config(t, w, "n2", "page-n1"))

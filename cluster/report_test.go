@@ -17,12 +17,8 @@ import (
 func TestNewTablesCostFewEntries(t *testing.T) {
 	const tables, perReport, limit = 10_000, 100, 60
 	_, nodes := three(t)
-	if _, err := nodes[0].Propose(t.Context(), &command.Attach{Conninfo: "host=x", SystemIdentifier: 7, Major: 15, WALSegmentSize: 16 << 20, Importer: nodes[0].ID()}); err != nil {
-		t.Fatal(err)
-	}
-	if _, err := nodes[0].Propose(t.Context(), &command.SetBranch{Number: 1, Timeline: 1, Start: 8, Imported: true, Importer: nodes[0].ID(), Main: true}); err != nil {
-		t.Fatal(err)
-	}
+	nodes[0].propose(t, &command.Attach{Conninfo: "host=x", SystemIdentifier: 7, Major: 15, WALSegmentSize: 16 << 20, Importer: nodes[0].ID()})
+	nodes[0].propose(t, &command.SetBranch{Number: 1, Timeline: 1, Start: 8, Imported: true, Importer: nodes[0].ID(), Main: true})
 	before := nodes[0].Applied()
 	var g errgroup.Group
 	g.SetLimit(40)

@@ -6,7 +6,6 @@ import (
 	"sync/atomic"
 	"testing"
 
-	"everpage/cluster"
 	"everpage/cluster/command"
 )
 
@@ -26,7 +25,7 @@ func (s *countingSecrets) Unseal(text string) (string, error) {
 }
 
 func TestSlotRecordsAreDecryptedOncePerChange(t *testing.T) {
-	w, secrets := &wire{nodes: map[string]*cluster.Cluster{}}, &countingSecrets{}
+	w, secrets := newWire(), &countingSecrets{}
 	cfg := config(t, w, "n1")
 	cfg.Secrets = secrets
 	n := start(t, w, cfg)
@@ -34,9 +33,7 @@ func TestSlotRecordsAreDecryptedOncePerChange(t *testing.T) {
 	record := func(conninfo string) {
 		t.Helper()
 		r := command.ServerSlots{SlotServer: server, Conninfo: conninfo, Slots: []string{"everpage_main_n1"}}
-		if _, err := n.Propose(t.Context(), &command.RecordSlots{ServerSlots: r}); err != nil {
-			t.Fatal(err)
-		}
+		n.propose(t, &command.RecordSlots{ServerSlots: r})
 	}
 	expect := func(want string) {
 		t.Helper()

@@ -12,9 +12,7 @@ func TestStaleLeadDoesNotLead(t *testing.T) {
 	const id = "5a"
 	_, nodes := three(t)
 	a, b, c := nodes[0], nodes[1], nodes[2]
-	if _, err := a.Propose(t.Context(), &command.AddSource{Name: "shop", ID: id, Hosts: []string{b.ID(), c.ID()}}); err != nil {
-		t.Fatal(err)
-	}
+	a.propose(t, &command.AddSource{Name: "shop", ID: id, Hosts: []string{b.ID(), c.ID()}})
 	eventually(t, "b leads the source", b.Source(id).IsLeader)
 	if err := a.Source(id).TransferLeadership(t.Context(), c.ID()); err == nil {
 		t.Fatal("a node that does not lead has transferred the lead")

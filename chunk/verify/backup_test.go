@@ -47,10 +47,7 @@ func TestHotBaseBackups_Slow(t *testing.T) {
 
 func verifyHot(t *testing.T, files *workload.Files) {
 	t.Helper()
-	report, err := verify.Run(t.Context(), verify.Options{Base: files.Base, WAL: files.WAL, Final: files.Final})
-	if err != nil {
-		t.Fatal(err)
-	}
+	report := run(t, verify.Options{Base: files.Base, WAL: files.WAL, Final: files.Final})
 	for _, m := range report.Found {
 		t.Errorf("%+v", m)
 	}

@@ -24,10 +24,7 @@ func testUnloggedBloomIndex(t *testing.T, majors ...pg.Major) {
 		t.Run(fmt.Sprint(major), func(t *testing.T) {
 			base, wal, final, fork := unloggedBloom(t, major)
 			o := verify.Options{Base: base, WAL: wal, Final: final}
-			report, err := verify.Run(t.Context(), o)
-			if err != nil {
-				t.Fatal(err)
-			}
+			report := run(t, o)
 			if !report.OK() {
 				t.Errorf("mismatches %d: %+v, damaged %d, unknown %q, violations %q", report.Mismatches, report.Found, report.Damaged, report.Unknown, report.Violations)
 			}
@@ -62,10 +59,7 @@ func testUnloggedBloomIndex(t *testing.T, majors ...pg.Major) {
 				if err := os.WriteFile(fork, spoilt, 0o600); err != nil {
 					t.Fatal(err)
 				}
-				report, err := verify.Run(t.Context(), o)
-				if err != nil {
-					t.Fatal(err)
-				}
+				report := run(t, o)
 				if report.Mismatches != 1 || !strings.HasSuffix(report.Found[0].Page, "_init block 0") {
 					t.Errorf("%s: %d mismatches: %+v", name, report.Mismatches, report.Found)
 				}

@@ -60,10 +60,7 @@ func TestDigestShowsFaults(t *testing.T) {
 	}
 	for i, o := range []verify.Options{{}, {FaultChanges: drop}} {
 		o.Base, o.WAL, o.Digest, o.Strip = files.Base, files.WAL, true, true
-		report, err := verify.Run(t.Context(), o)
-		if err != nil {
-			t.Fatal(err)
-		}
+		report := run(t, o)
 		if i == 0 {
 			want = report.Digest
 		} else if report.Digest == want {

@@ -33,10 +33,7 @@ func caught(t *testing.T, o verify.Options) map[string]int {
 			found[m.Record]++
 		}
 	}
-	report, err := verify.Run(t.Context(), o)
-	if err != nil {
-		t.Fatal(err)
-	}
+	report := run(t, o)
 	if report.OK() {
 		t.Error("a run with faults was found right")
 	}

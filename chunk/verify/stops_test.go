@@ -14,10 +14,7 @@ import (
 func TestStops(t *testing.T) {
 	files := corpus(t, 15, workload.Concurrent)
 	o := verify.Options{Base: files.Base, WAL: files.WAL, Final: files.Final, Stops: []verify.Stop{{Dir: files.Base}, {Dir: files.Final}}}
-	report, err := verify.Run(t.Context(), o)
-	if err != nil {
-		t.Fatal(err)
-	}
+	report := run(t, o)
 	if !report.OK() {
 		t.Fatalf("%d mismatches: %+v", report.Mismatches, report.Found)
 	}

@@ -12,7 +12,7 @@ import (
 func TestUnknownFormOfAKnownRecord(t *testing.T) {
 	files := tpcb(t)
 	n := 0
-	report, err := verify.Run(t.Context(), verify.Options{Base: files.Base, WAL: files.WAL, Strip: true, FaultRecord: func(rec *wal.Record) {
+	report := run(t, verify.Options{Base: files.Base, WAL: files.WAL, Strip: true, FaultRecord: func(rec *wal.Record) {
 		if rec.Rmgr != wal.RmHeap || rec.Info&0x70 != 0x00 {
 			return
 		}
@@ -20,9 +20,6 @@ func TestUnknownFormOfAKnownRecord(t *testing.T) {
 			rec.Main = rec.Main[:1]
 		}
 	}})
-	if err != nil {
-		t.Fatal(err)
-	}
 	if report.OK() || len(report.Unknown) != 1 || !strings.Contains(report.Unknown[0], "Heap/INSERT") {
 		t.Errorf("of %d inserts two were not understood: %q", n, report.Unknown)
 	}

@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
-	"io"
 	"os"
 	"path/filepath"
 	"strings"
@@ -26,33 +25,10 @@ func tpcb(t *testing.T) *workload.Files { return corpus(t, 15, workload.TPCB) }
 func copyWAL(t *testing.T, from string) string {
 	t.Helper()
 	dir := t.TempDir()
-	entries, err := os.ReadDir(from)
-	if err != nil {
+	if err := os.CopyFS(dir, os.DirFS(from)); err != nil {
 		t.Fatal(err)
-	}
-	for _, e := range entries {
-		if e.Type().IsRegular() {
-			copyFile(t, filepath.Join(from, e.Name()), filepath.Join(dir, e.Name()))
-		}
 	}
 	return dir
-}
-
-func copyFile(t *testing.T, from, to string) {
-	t.Helper()
-	in, err := os.Open(from)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer in.Close()
-	out, err := os.Create(to)
-	if err != nil {
-		t.Fatal(err)
-	}
-	_, err = io.Copy(out, in)
-	if err := errors.Join(err, out.Close()); err != nil {
-		t.Fatal(err)
-	}
 }
 
 // place is a record that lies on one page of WAL.
@@ -138,10 +114,7 @@ func TestFlippedBytesOfWALWithRightCRC(t *testing.T) {
 		})
 	}
 	seen := map[pg.LSN]bool{}
-	report, err := verify.Run(t.Context(), verify.Options{Base: files.Base, WAL: dir, Final: files.Final, Found: func(m verify.Mismatch) { seen[m.LSN] = true }})
-	if err != nil {
-		t.Fatal(err)
-	}
+	report := run(t, verify.Options{Base: files.Base, WAL: dir, Final: files.Final, Found: func(m verify.Mismatch) { seen[m.LSN] = true }})
 	if report.OK() {
 		t.Error("WAL with flipped bytes was found right")
 	}
@@ -195,18 +168,12 @@ func TestTruncatedWAL(t *testing.T) {
 		if err := os.Truncate(filepath.Join(dir, file), int64(size.Offset(p.start))+30); err != nil {
 			t.Fatal(err)
 		}
-		report, err := verify.Run(t.Context(), verify.Options{Base: files.Base, WAL: dir})
-		if err != nil {
-			t.Fatal(err)
-		}
+		report := run(t, verify.Options{Base: files.Base, WAL: dir})
 		if !report.OK() || report.End != p.start || !strings.Contains(report.EndReason, p.start.String()) {
 			t.Errorf("got an end at %s (%s), want %s; mismatches %d", report.End, report.EndReason, p.start, report.Mismatches)
 		}
 		t.Log(report.EndReason)
-		report, err = verify.Run(t.Context(), verify.Options{Base: files.Base, WAL: dir, Final: files.Final})
-		if err != nil {
-			t.Fatal(err)
-		}
+		report = run(t, verify.Options{Base: files.Base, WAL: dir, Final: files.Final})
 		if report.OK() || len(report.Found) != 1 || !strings.Contains(report.Found[0].Text, fmt.Sprintf("WAL ends at %s", p.start)) {
 			t.Errorf("a data directory of later was not refused by name: %+v", report.Found)
 		}

@@ -3,6 +3,7 @@ package fsm
 import (
 	"bytes"
 	"errors"
+	"fmt"
 	"strings"
 	"testing"
 
@@ -38,14 +39,33 @@ func (l *line) refused(c command.Command, want string) {
 	}
 }
 
-func followed(t *testing.T) *line {
+// attachedOn returns a cluster of nodes with a primary, whose base backup node "a" is to take.
+func attachedOn(t *testing.T, nodes ...string) *line {
 	l := &line{t: t, s: &State{}}
 	l.must(&command.MakeCluster{ID: "c", Name: "main", Format: 1, Shards: 2, SegmentBlocks: 131072})
-	l.must(&command.PutNode{ID: "a", Name: "n1", PageAddress: "h:1", Format: 1})
-	l.must(&command.PutNode{ID: "b", Name: "n2", PageAddress: "h:2", Format: 1})
+	for i, id := range nodes {
+		l.must(&command.PutNode{ID: id, Name: fmt.Sprint("n", i+1), PageAddress: fmt.Sprint("h:", i+1), Format: 1})
+	}
 	l.must(&command.Attach{Conninfo: "c", SystemIdentifier: 5, Major: 15, WALSegmentSize: 1 << 24, Importer: "a"})
+	return l
+}
+
+func importedOn(t *testing.T, nodes ...string) *line {
+	l := attachedOn(t, nodes...)
+	l.must(&command.SetBranch{Number: 1, Timeline: 1, Imported: true, Importer: "a", Main: true})
+	return l
+}
+
+func followed(t *testing.T) *line {
+	l := attachedOn(t, "a", "b")
 	l.must(&command.SetBranch{Number: 1, Timeline: 1, Start: 100, Importer: "a", Main: true})
 	return l
+}
+
+// upgrade announces that the nodes "a" and "b" support a format.
+func (l *line) upgrade(format uint32) {
+	l.must(&command.PutNode{ID: "a", Name: "n1", PageAddress: "h:1", Format: format})
+	l.must(&command.PutNode{ID: "b", Name: "n2", PageAddress: "h:2", Format: format})
 }
 
 // All nodes that see a switch say so: one branch comes of it, and nothing else moves main.

@@ -265,120 +265,75 @@ func TestNewerCommandsStopTheMachine(t *testing.T) {
 }
 
 func TestShardsMoveWithoutALastReplicaLost(t *testing.T) {
-	s := &State{}
-	n := uint64(0)
-	must := func(c command.Command) {
-		t.Helper()
-		n++
-		next, _, err := s.Apply(n, c)
-		if err != nil {
-			t.Fatalf("%s: %v", command.Name(c), err)
-		}
-		s = next
-	}
-	refused := func(c command.Command, want string) {
-		t.Helper()
-		n++
-		var r *RejectedError
-		if _, _, err := s.Apply(n, c); !errors.As(err, &r) || !strings.Contains(err.Error(), want) {
-			t.Fatalf("%s: %v, want %q", command.Name(c), err, want)
-		}
-	}
-	must(&command.MakeCluster{ID: "c", Name: "main", Format: 1, Shards: 2, SegmentBlocks: 131072})
-	must(&command.PutNode{ID: "a", Name: "n1", PageAddress: "h:1", Format: 1})
-	must(&command.PutNode{ID: "b", Name: "n2", PageAddress: "h:2", Format: 1})
-	must(&command.Attach{Conninfo: "c", SystemIdentifier: 5, Major: 15, WALSegmentSize: 1 << 24, Importer: "a"})
-	must(&command.SetBranch{Number: 1, Timeline: 1, Imported: true, Importer: "a", Main: true})
-	refused(&command.AddReplica{Of: command.Of{Shard: 2}, Node: "b"}, "the cluster has 2")
-	refused(&command.AddReplica{Of: command.Of{Shard: 0}, Node: "z"}, "no such node")
-	refused(&command.RemoveNode{ID: "a"}, "only full replica")
-	refused(&command.RemoveNode{ID: "a"}, "permanently lost, use --force")
-	refused(&command.SetReplicas{Replicas: 3}, "require as many nodes")
-	epoch := s.Map[0].Epoch
-	must(&command.AddReplica{Of: command.Of{Shard: 0}, Node: "b", Epoch: epoch})
-	refused(&command.AddReplica{Of: command.Of{Shard: 0}, Node: "b", Epoch: epoch}, "older shard map")
-	refused(&command.AddReplica{Of: command.Of{Shard: 0}, Node: "b", Epoch: s.Map[0].Epoch + 1}, "newer shard map")
-	refused(&command.DropReplica{Of: command.Of{Shard: 0}, Node: "a"}, "last complete replica")
-	if full := s.ClientMap().Replicas[0]; len(full) != 1 {
+	l := importedOn(t, "a", "b")
+	l.refused(&command.AddReplica{Of: command.Of{Shard: 2}, Node: "b"}, "the cluster has 2")
+	l.refused(&command.AddReplica{Of: command.Of{Shard: 0}, Node: "z"}, "no such node")
+	l.refused(&command.RemoveNode{ID: "a"}, "only full replica")
+	l.refused(&command.RemoveNode{ID: "a"}, "permanently lost, use --force")
+	l.refused(&command.SetReplicas{Replicas: 3}, "require as many nodes")
+	epoch := l.s.Map[0].Epoch
+	l.must(&command.AddReplica{Of: command.Of{Shard: 0}, Node: "b", Epoch: epoch})
+	l.refused(&command.AddReplica{Of: command.Of{Shard: 0}, Node: "b", Epoch: epoch}, "older shard map")
+	l.refused(&command.AddReplica{Of: command.Of{Shard: 0}, Node: "b", Epoch: l.s.Map[0].Epoch + 1}, "newer shard map")
+	l.refused(&command.DropReplica{Of: command.Of{Shard: 0}, Node: "a"}, "last complete replica")
+	if full := l.s.ClientMap().Replicas[0]; len(full) != 1 {
 		t.Fatalf("clients are sent to a replica that is joining: %v", full)
 	}
-	since := s.Map[0].Replica("b").Since
-	refused(&command.ReplicaReady{Of: command.Of{Shard: 0}, Node: "b", Since: since - 1}, "its local data may be dropped")
-	must(&command.ReplicaReady{Of: command.Of{Shard: 0}, Node: "b", Since: since})
-	must(&command.DropReplica{Of: command.Of{Shard: 0}, Node: "a", Epoch: s.Map[0].Epoch})
-	must(&command.PlanHorizon{Branch: 1, LSN: 100})
-	refused(&command.Lease{Branch: 1, LSN: 99, Seconds: 9}, "below the horizon")
-	must(&command.Lease{Branch: 1, LSN: 150, Seconds: 9})
-	must(&command.PlanHorizon{Branch: 1, LSN: 200})
-	refused(&command.ApplyHorizon{Branch: 1, LSN: 200}, "a lease pins")
-	must(&command.EndLeases{Leases: []uint64{1}})
-	must(&command.ApplyHorizon{Branch: 1, LSN: 200})
+	since := l.s.Map[0].Replica("b").Since
+	l.refused(&command.ReplicaReady{Of: command.Of{Shard: 0}, Node: "b", Since: since - 1}, "its local data may be dropped")
+	l.must(&command.ReplicaReady{Of: command.Of{Shard: 0}, Node: "b", Since: since})
+	l.must(&command.DropReplica{Of: command.Of{Shard: 0}, Node: "a", Epoch: l.s.Map[0].Epoch})
+	l.must(&command.PlanHorizon{Branch: 1, LSN: 100})
+	l.refused(&command.Lease{Branch: 1, LSN: 99, Seconds: 9}, "below the horizon")
+	l.must(&command.Lease{Branch: 1, LSN: 150, Seconds: 9})
+	l.must(&command.PlanHorizon{Branch: 1, LSN: 200})
+	l.refused(&command.ApplyHorizon{Branch: 1, LSN: 200}, "a lease pins")
+	l.must(&command.EndLeases{Leases: []uint64{1}})
+	l.must(&command.ApplyHorizon{Branch: 1, LSN: 200})
 }
 
 // Below a planned horizon nothing is forked off or leased any more, and no horizon passes what a branch or a lease needs, be it by way of another branch.
 func TestHorizonKeepsWhatOthersNeed(t *testing.T) {
-	s := &State{}
-	n := uint64(0)
-	must := func(c command.Command) {
-		t.Helper()
-		n++
-		next, _, err := s.Apply(n, c)
-		if err != nil {
-			t.Fatalf("%s: %v", command.Name(c), err)
-		}
-		s = next
-	}
-	refused := func(c command.Command, want string) {
-		t.Helper()
-		n++
-		var r *RejectedError
-		if _, _, err := s.Apply(n, c); !errors.As(err, &r) || !strings.Contains(err.Error(), want) {
-			t.Fatalf("%s: %v, want %q", command.Name(c), err, want)
-		}
-	}
-	must(&command.MakeCluster{ID: "c", Name: "main", Format: 1, Shards: 2, SegmentBlocks: 131072})
-	must(&command.PutNode{ID: "a", Name: "n1", PageAddress: "h:1", Format: 1})
-	must(&command.Attach{Conninfo: "c", SystemIdentifier: 5, Major: 15, WALSegmentSize: 1 << 24, Importer: "a"})
-	must(&command.SetBranch{Number: 1, Timeline: 1, Imported: true, Importer: "a", Main: true})
-	refused(&command.SetRetention{Retention: -1}, "positive")
-	refused(&command.SetRetention{Retention: time.Hour, Bytes: 1}, "positive")
-	must(&command.SetRetention{Bytes: 1 << 30})
-	must(&command.PlanHorizon{Branch: 1, LSN: 100})
-	refused(&command.SetBranch{Number: 2, Parent: 1, Fork: 99, Timeline: 2, Imported: true}, "cannot fork lineage")
-	must(&command.SetBranch{Number: 2, Parent: 1, Fork: 150, Timeline: 2, Imported: true, Main: true})
-	refused(&command.PlanHorizon{Branch: 1, LSN: 151}, "a lineage forked from")
+	l := importedOn(t, "a")
+	l.refused(&command.SetRetention{Retention: -1}, "positive")
+	l.refused(&command.SetRetention{Retention: time.Hour, Bytes: 1}, "positive")
+	l.must(&command.SetRetention{Bytes: 1 << 30})
+	l.must(&command.PlanHorizon{Branch: 1, LSN: 100})
+	l.refused(&command.SetBranch{Number: 2, Parent: 1, Fork: 99, Timeline: 2, Imported: true}, "cannot fork lineage")
+	l.must(&command.SetBranch{Number: 2, Parent: 1, Fork: 150, Timeline: 2, Imported: true, Main: true})
+	l.refused(&command.PlanHorizon{Branch: 1, LSN: 151}, "a lineage forked from")
 	// What the second branch has at 120 is the first one's.
-	refused(&command.Lease{Branch: 2, LSN: 99, Seconds: 9}, "below the horizon")
-	must(&command.Lease{Branch: 2, LSN: 120, Seconds: 9})
-	must(&command.PlanHorizon{Branch: 1, LSN: 150})
-	refused(&command.ApplyHorizon{Branch: 1, LSN: 130}, "a lease pins")
-	must(&command.ApplyHorizon{Branch: 1, LSN: 120})
-	must(&command.PlanHorizon{Branch: 2, LSN: 300})
-	must(&command.ApplyHorizon{Branch: 2, LSN: 300})
-	refused(&command.SetBranch{Number: 3, Parent: 2, Fork: 110, Timeline: 3, Imported: true}, "cannot fork lineage")
-	must(&command.SetBranch{Number: 3, Parent: 2, Fork: 150, Timeline: 3, Imported: true})
-	if at := s.OldestFork(1); at != 150 {
+	l.refused(&command.Lease{Branch: 2, LSN: 99, Seconds: 9}, "below the horizon")
+	l.must(&command.Lease{Branch: 2, LSN: 120, Seconds: 9})
+	l.must(&command.PlanHorizon{Branch: 1, LSN: 150})
+	l.refused(&command.ApplyHorizon{Branch: 1, LSN: 130}, "a lease pins")
+	l.must(&command.ApplyHorizon{Branch: 1, LSN: 120})
+	l.must(&command.PlanHorizon{Branch: 2, LSN: 300})
+	l.must(&command.ApplyHorizon{Branch: 2, LSN: 300})
+	l.refused(&command.SetBranch{Number: 3, Parent: 2, Fork: 110, Timeline: 3, Imported: true}, "cannot fork lineage")
+	l.must(&command.SetBranch{Number: 3, Parent: 2, Fork: 150, Timeline: 3, Imported: true})
+	if at := l.s.OldestFork(1); at != 150 {
 		t.Fatalf("oldest fork %s", at)
 	}
-	if at := s.OldestFork(2); at != 0 {
+	if at := l.s.OldestFork(2); at != 0 {
 		t.Fatalf("oldest fork %s", at)
 	}
 	// Once the history of all that forked off begins later, what the first branch got beyond goes, too.
-	refused(&command.PlanHorizon{Branch: 1, LSN: 400}, "a lineage forked from")
-	must(&command.PlanHorizon{Branch: 3, LSN: 200})
-	refused(&command.PlanHorizon{Branch: 1, LSN: 400}, "a lineage forked from")
-	must(&command.ApplyHorizon{Branch: 3, LSN: 200})
+	l.refused(&command.PlanHorizon{Branch: 1, LSN: 400}, "a lineage forked from")
+	l.must(&command.PlanHorizon{Branch: 3, LSN: 200})
+	l.refused(&command.PlanHorizon{Branch: 1, LSN: 400}, "a lineage forked from")
+	l.must(&command.ApplyHorizon{Branch: 3, LSN: 200})
 	// A retention that is set withdraws what is not yet final, and what was worked out for the one before comes too late.
-	must(&command.PlanHorizon{Branch: 1, LSN: 400, For: s.Kept()})
-	before := s.Kept()
-	must(&command.SetRetention{})
-	if h := s.Horizon(1); h.Planned != 120 || h.Applied != 120 {
+	l.must(&command.PlanHorizon{Branch: 1, LSN: 400, For: l.s.Kept()})
+	before := l.s.Kept()
+	l.must(&command.SetRetention{})
+	if h := l.s.Horizon(1); h.Planned != 120 || h.Applied != 120 {
 		t.Fatalf("after a retention was set the horizon is planned at %s and is at %s", h.Planned, h.Applied)
 	}
-	refused(&command.ApplyHorizon{Branch: 1, LSN: 400}, "not 0/190")
-	refused(&command.PlanHorizon{Branch: 1, LSN: 400, For: before}, "retention policy has changed")
-	must(&command.PlanHorizon{Branch: 1, LSN: 400, For: s.Kept()})
-	refused(&command.ApplyHorizon{Branch: 1, LSN: 400}, "a lease pins") // at 120, by way of the second branch
-	must(&command.EndLeases{Leases: []uint64{1}})
-	must(&command.ApplyHorizon{Branch: 1, LSN: 400})
+	l.refused(&command.ApplyHorizon{Branch: 1, LSN: 400}, "not 0/190")
+	l.refused(&command.PlanHorizon{Branch: 1, LSN: 400, For: before}, "retention policy has changed")
+	l.must(&command.PlanHorizon{Branch: 1, LSN: 400, For: l.s.Kept()})
+	l.refused(&command.ApplyHorizon{Branch: 1, LSN: 400}, "a lease pins") // at 120, by way of the second branch
+	l.must(&command.EndLeases{Leases: []uint64{1}})
+	l.must(&command.ApplyHorizon{Branch: 1, LSN: 400})
 }

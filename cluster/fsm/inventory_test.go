@@ -18,46 +18,22 @@ import (
 	"everpage/wal/pg"
 )
 
-// told is a state that chunks are reported to.
-type told struct {
-	t *testing.T
-	s *State
-}
-
-func (s *told) must(c command.Command) {
-	s.t.Helper()
-	next, _, err := s.s.Apply(s.s.Index+1, c)
-	if err != nil {
-		s.t.Fatalf("%s: %v", command.Name(c), err)
-	}
-	s.s = next
-}
-
-func newTold(t *testing.T) *told {
-	s := &told{t, &State{}}
-	s.must(&command.MakeCluster{ID: "c", Name: "main", Format: 1, Shards: 2, SegmentBlocks: 131072})
-	s.must(&command.PutNode{ID: "a", Name: "n1", PageAddress: "h:1", Format: 1})
-	s.must(&command.Attach{Conninfo: "c", SystemIdentifier: 5, Major: 15, WALSegmentSize: 1 << 24, Importer: "a"})
-	s.must(&command.SetBranch{Number: 1, Timeline: 1, Imported: true, Importer: "a", Main: true})
-	return s
-}
-
 func rel(n uint32) placement.Chunk {
 	return placement.Chunk{RelFork: pg.RelFork{RelFileLocator: pg.RelFileLocator{Spc: 1663, DB: 5, Rel: n}}}
 }
 
-func (s *told) report(branch, n uint32, born pg.LSN, last catalog.Event) {
-	s.t.Helper()
+func (l *line) report(branch, n uint32, born pg.LSN, last catalog.Event) {
+	l.t.Helper()
 	var b catalog.Batch
 	b.Add(catalog.Entry{Key: catalog.Key{Branch: branch, Chunk: rel(n)}, Born: catalog.Birth(born), Last: last})
-	s.must(&command.ReportChunks{Reports: b.Encode(1 << 10)[0]})
+	l.must(&command.ReportChunks{Reports: b.Encode(1 << 10)[0]})
 }
 
 // there lists the relations of a branch that are there, and those that were dropped.
-func (s *told) there(branch uint32) (here, gone []uint32) {
-	for e := range s.s.ChunksOf(branch, placement.Chunk{}) {
-		if one, ok := s.s.Chunk(branch, e.Chunk); !ok || one.Last != e.Last || one.Born != e.Born {
-			s.t.Errorf("lineage %d: %+v in the list, %+v by itself", branch, e, one)
+func (l *line) there(branch uint32) (here, gone []uint32) {
+	for e := range l.s.ChunksOf(branch, placement.Chunk{}) {
+		if one, ok := l.s.Chunk(branch, e.Chunk); !ok || one.Last != e.Last || one.Born != e.Born {
+			l.t.Errorf("lineage %d: %+v in the list, %+v by itself", branch, e, one)
 		}
 		if e.Last.Dropped() {
 			gone = append(gone, e.Rel)
@@ -68,58 +44,58 @@ func (s *told) there(branch uint32) (here, gone []uint32) {
 	return here, gone
 }
 
-func (s *told) want(branch uint32, here, gone []uint32) {
-	s.t.Helper()
-	if h, g := s.there(branch); !slices.Equal(h, here) || !slices.Equal(g, gone) {
-		s.t.Errorf("lineage %d: there are %v, dropped %v; want %v and %v", branch, h, g, here, gone)
+func (l *line) want(branch uint32, here, gone []uint32) {
+	l.t.Helper()
+	if h, g := l.there(branch); !slices.Equal(h, here) || !slices.Equal(g, gone) {
+		l.t.Errorf("lineage %d: there are %v, dropped %v; want %v and %v", branch, h, g, here, gone)
 	}
 }
 
 // TestInventoryOfBranches: a branch has what its parent had at the fork, whatever happens to either since; what was dropped below the horizon is forgotten, unless the
 // parent's chunk would come back with it.
 func TestInventoryOfBranches(t *testing.T) {
-	s := newTold(t)
+	l := importedOn(t, "a")
 	for n := range uint32(5) {
-		s.report(1, 10+n, 100, catalog.BornAt(100))
+		l.report(1, 10+n, 100, catalog.BornAt(100))
 	}
-	s.report(1, 11, 0, catalog.DroppedAt(150))
-	s.must(&command.ForkBranch{Parent: 1, Fork: 200, Timeline: 2, History: []byte("1\t0/C8\tx\n")})
-	s.want(2, []uint32{10, 12, 13, 14}, []uint32{11})
-	s.report(1, 12, 0, catalog.DroppedAt(250)) // in what the failover lost
-	s.report(1, 9, 260, catalog.BornAt(260))
-	s.report(2, 12, 100, catalog.BornAt(100)) // as its owners see that it is gone on the parent
-	s.report(2, 13, 0, catalog.DroppedAt(300))
-	s.report(2, 20, 310, catalog.BornAt(310))
-	s.report(2, 21, 310, catalog.BornAt(310))
-	s.report(2, 21, 0, catalog.DroppedAt(320))
-	s.report(2, 11, 330, catalog.BornAt(330)) // a number that is used again
-	s.report(3, 12, 1, catalog.BornAt(1))     // there is no such branch
-	s.want(1, []uint32{9, 10, 13, 14}, []uint32{11, 12})
-	s.want(2, []uint32{10, 11, 12, 14, 20}, []uint32{13, 21})
-	if e, ok := s.s.Chunk(2, rel(11)); !ok || e.Born != 100 || e.Last != catalog.BornAt(330) {
+	l.report(1, 11, 0, catalog.DroppedAt(150))
+	l.must(&command.ForkBranch{Parent: 1, Fork: 200, Timeline: 2, History: []byte("1\t0/C8\tx\n")})
+	l.want(2, []uint32{10, 12, 13, 14}, []uint32{11})
+	l.report(1, 12, 0, catalog.DroppedAt(250)) // in what the failover lost
+	l.report(1, 9, 260, catalog.BornAt(260))
+	l.report(2, 12, 100, catalog.BornAt(100)) // as its owners see that it is gone on the parent
+	l.report(2, 13, 0, catalog.DroppedAt(300))
+	l.report(2, 20, 310, catalog.BornAt(310))
+	l.report(2, 21, 310, catalog.BornAt(310))
+	l.report(2, 21, 0, catalog.DroppedAt(320))
+	l.report(2, 11, 330, catalog.BornAt(330)) // a number that is used again
+	l.report(3, 12, 1, catalog.BornAt(1))     // there is no such branch
+	l.want(1, []uint32{9, 10, 13, 14}, []uint32{11, 12})
+	l.want(2, []uint32{10, 11, 12, 14, 20}, []uint32{13, 21})
+	if e, ok := l.s.Chunk(2, rel(11)); !ok || e.Born != 100 || e.Last != catalog.BornAt(330) {
 		t.Errorf("the chunk whose number is used again: %+v", e)
 	}
-	before := s.s.Inventory.Len()
-	s.must(&command.PlanHorizon{Branch: 2, LSN: 400})
-	s.must(&command.ApplyHorizon{Branch: 2, LSN: 400})
-	s.want(2, []uint32{10, 11, 12, 14, 20}, []uint32{13})
-	s.want(1, []uint32{9, 10, 13, 14}, []uint32{11, 12})
-	s.report(2, 21, 0, catalog.DroppedAt(320)) // by a node that was away
-	s.want(2, []uint32{10, 11, 12, 14, 20}, []uint32{13})
-	if n := s.s.Inventory.Len(); n != before-1 {
+	before := l.s.Inventory.Len()
+	l.must(&command.PlanHorizon{Branch: 2, LSN: 400})
+	l.must(&command.ApplyHorizon{Branch: 2, LSN: 400})
+	l.want(2, []uint32{10, 11, 12, 14, 20}, []uint32{13})
+	l.want(1, []uint32{9, 10, 13, 14}, []uint32{11, 12})
+	l.report(2, 21, 0, catalog.DroppedAt(320)) // by a node that was away
+	l.want(2, []uint32{10, 11, 12, 14, 20}, []uint32{13})
+	if n := l.s.Inventory.Len(); n != before-1 {
 		t.Errorf("%d chunks, %d before the horizon moved", n, before)
 	}
 	// Nothing malformed is taken, and nothing that a newer release packed is skipped.
 	var refused *RejectedError
-	if _, _, err := s.s.Apply(s.s.Index+1, &command.ReportChunks{Reports: []byte{1, 9}}); !errors.As(err, &refused) {
+	if _, _, err := l.s.Apply(l.s.Index+1, &command.ReportChunks{Reports: []byte{1, 9}}); !errors.As(err, &refused) {
 		t.Errorf("a report that is cut: %v", err)
 	}
-	if _, _, err := s.s.Apply(s.s.Index+1, &command.ReportChunks{Reports: []byte{9, 0}}); err == nil || errors.As(err, &refused) || !strings.Contains(err.Error(), "newer release") {
+	if _, _, err := l.s.Apply(l.s.Index+1, &command.ReportChunks{Reports: []byte{9, 0}}); err == nil || errors.As(err, &refused) || !strings.Contains(err.Error(), "newer release") {
 		t.Errorf("a report of a newer release: %v", err)
 	}
-	s.must(&command.Detach{})
-	s.must(&command.DropBranches{})
-	if s.s.Inventory != nil {
+	l.must(&command.Detach{})
+	l.must(&command.DropBranches{})
+	if l.s.Inventory != nil {
 		t.Error("chunks of branches that were dropped are still there")
 	}
 }
@@ -137,7 +113,7 @@ func TestMillionChunksInTheState_Slow(t *testing.T) {
 	const n, limit, entryBytes = 1_000_000, 64, 256 << 10
 	const seed = 5
 	r := rand.New(rand.NewPCG(seed, 0))
-	f := New(newTold(t).s)
+	f := New(importedOn(t, "a").s)
 	var before, after runtime.MemStats
 	runtime.GC()
 	runtime.ReadMemStats(&before)

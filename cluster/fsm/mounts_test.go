@@ -22,7 +22,7 @@ func failedOver(t *testing.T) *line {
 	l.must(&command.SetBranch{Number: 1, Timeline: 1, Start: 100, Imported: true, Importer: "a", Main: true})
 	l.must(&command.SetBranch{Number: 2, Parent: 1, Fork: 300, Timeline: 2, Imported: true, Main: true})
 	l.refused(mountAt("copy", 1, 200), "cluster format")
-	upgradeNodes(l)
+	l.upgrade(Format)
 	l.s.Format = OperationsFormat
 	return l
 }

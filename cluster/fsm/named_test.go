@@ -18,7 +18,7 @@ func withNamed(t *testing.T) (l *line, dev func() *command.NamedBranch) {
 	l = followed(t)
 	l.must(&command.SetBranch{Number: 1, Timeline: 1, Start: 100, Imported: true, Main: true})
 	l.refused(namedBranch("dev"), "until all nodes")
-	upgradeNodes(l)
+	l.upgrade(Format)
 	l.must(namedBranch("dev"))
 	return l, func() *command.NamedBranch { return l.s.Named.Name("dev") }
 }

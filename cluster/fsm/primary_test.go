@@ -26,8 +26,7 @@ func (l *line) failover(id string, c command.Claim) *command.BeginTakeOver {
 func managed(t *testing.T) *line {
 	l := upgraded(t)
 	l.refused(&command.SetHandOver{}, "release 0.8")
-	l.must(&command.PutNode{ID: "a", Name: "n1", PageAddress: "h:1", Format: PrimaryFormat})
-	l.must(&command.PutNode{ID: "b", Name: "n2", PageAddress: "h:2", Format: PrimaryFormat})
+	l.upgrade(PrimaryFormat)
 	l.refused(l.failover("first", claim("1")), "not handed over")
 	l.must(&command.SetHandOver{})
 	l.must(l.failover("first", claim("1")))

@@ -14,11 +14,7 @@ func TestRecoveredBranchNumbers(t *testing.T) {
 	l.must(&command.AddSource{Name: "billing", ID: "b", Hosts: []string{"a"}})
 	l.must(&command.AddSource{Name: "crm", ID: "c", Hosts: []string{"a"}})
 	branch := func(source string, number, next uint32) command.Command {
-		c, err := command.In(source, &command.SetBranch{Number: number, Timeline: 1, Start: 100, Imported: true, Main: true, NextBranch: next})
-		if err != nil {
-			t.Fatal(err)
-		}
-		return c
+		return inSource(t, source, &command.SetBranch{Number: number, Timeline: 1, Start: 100, Imported: true, Main: true, NextBranch: next})
 	}
 	l.must(branch("", 3, 9))
 	l.refused(branch("b", 2, 0), "the next number is 9")

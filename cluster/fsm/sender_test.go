@@ -8,11 +8,6 @@ import (
 	"everpage/wal/pg"
 )
 
-func (l *line) upgradeToSenders() {
-	l.must(&command.PutNode{ID: "a", Name: "n1", PageAddress: "h:1", Format: SenderFormat})
-	l.must(&command.PutNode{ID: "b", Name: "n2", PageAddress: "h:2", Format: SenderFormat})
-}
-
 func (l *line) senderFailover(id string, c command.Claim) *command.BeginTakeOver {
 	begin := l.failover(id, c)
 	begin.SendsWAL = true
@@ -34,7 +29,7 @@ func sending(t *testing.T) *line {
 	l := managed(t)
 	l.must(&command.ReleaseLock{Tenure: "1", Shutdown: 900})
 	l.refused(l.senderFailover("second", claim("2")), "release 0.9")
-	l.upgradeToSenders()
+	l.upgrade(SenderFormat)
 	l.must(l.senderFailover("second", claim("2")))
 	l.follow("second")
 	return l
@@ -68,7 +63,7 @@ func TestRevokedSuccessorKeepsTheLockUntilItHasStopped(t *testing.T) {
 
 func TestOnlyItsCreatorTakesOverANewDatabase(t *testing.T) {
 	l := upgraded(t)
-	l.upgradeToSenders()
+	l.upgrade(SenderFormat)
 	l.s.Primary.Seeds = []uint64{l.s.Follow.SystemIdentifier}
 	l.refused(l.senderFailover("spare", claim("2")), "only its creator")
 	l.must(&command.HoldLock{Claim: claim("1"), Seed: l.s.Follow.SystemIdentifier})

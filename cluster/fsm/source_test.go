@@ -33,16 +33,11 @@ func addBilling() *command.AddSource {
 		Attach: &command.Attach{Conninfo: "d", SystemIdentifier: 5, Major: 15, WALSegmentSize: 1 << 24, Importer: "b"}}
 }
 
-func upgradeNodes(l *line) {
-	l.must(&command.PutNode{ID: "a", Name: "n1", PageAddress: "h:1", Format: Format})
-	l.must(&command.PutNode{ID: "b", Name: "n2", PageAddress: "h:2", Format: Format})
-}
-
 // twoSources follows the default source on branch 1 and billing on branch 2.
 func twoSources(t *testing.T) *line {
 	l := followed(t)
 	l.must(&command.SetBranch{Number: 1, Timeline: 1, Start: 100, Imported: true, Main: true})
-	upgradeNodes(l)
+	l.upgrade(Format)
 	l.must(addBilling())
 	l.must(inSource(t, billingID, &command.SetBranch{Timeline: 1, Start: 100, Importer: "b", Imported: true, Main: true}))
 	return l
@@ -99,7 +94,7 @@ func setNonzero(v reflect.Value) {
 func TestAddSource(t *testing.T) {
 	l := followed(t)
 	l.refused(addBilling(), "until all nodes run a release")
-	upgradeNodes(l)
+	l.upgrade(Format)
 	for name, want := range map[string]string{"default": "already exists", "Billing": "invalid source name", "a/b": "invalid source name", "": "invalid source name"} {
 		c := addBilling()
 		c.Name = name

@@ -10,8 +10,7 @@ import (
 // upgraded returns a cluster with a history whose nodes all support take-overs.
 func upgraded(t *testing.T) *line {
 	l := followed(t)
-	l.must(&command.PutNode{ID: "a", Name: "n1", PageAddress: "h:1", Format: TakeOverFormat})
-	l.must(&command.PutNode{ID: "b", Name: "n2", PageAddress: "h:2", Format: TakeOverFormat})
+	l.upgrade(TakeOverFormat)
 	l.refused(l.takeOver("early"), "first base backup")
 	l.must(&command.SetBranch{Number: 1, Timeline: 1, Start: 100, Imported: true, Main: true})
 	return l
@@ -109,8 +108,7 @@ func TestSuccessorsAddress(t *testing.T) {
 		return begin
 	}
 	l.refused(advertised("early"), "release 0.8")
-	l.must(&command.PutNode{ID: "a", Name: "n1", PageAddress: "h:1", Format: SuccessorFormat})
-	l.must(&command.PutNode{ID: "b", Name: "n2", PageAddress: "h:2", Format: SuccessorFormat})
+	l.upgrade(SuccessorFormat)
 	before := l.s.Follow.Conninfo
 	l.must(advertised("given-back"))
 	l.must(&command.RevokeTakeOver{ID: "given-back"})
@@ -129,8 +127,7 @@ func TestSuccessorsAddress(t *testing.T) {
 
 func TestLeftSlotsMoveToSuccessor(t *testing.T) {
 	l := upgraded(t)
-	l.must(&command.PutNode{ID: "a", Name: "n1", PageAddress: "h:1", Format: SuccessorFormat})
-	l.must(&command.PutNode{ID: "b", Name: "n2", PageAddress: "h:2", Format: SuccessorFormat})
+	l.upgrade(SuccessorFormat)
 	elsewhere := LeftSlot{Slot: "older", Conninfo: "host=db0", Primary: "db0"}
 	l.s.Left = []LeftSlot{elsewhere}
 	l.must(&command.RemoveNode{ID: "b", Slot: "of_n2", Force: true})

@@ -12,8 +12,8 @@ import (
 	"time"
 )
 
-// directPair returns both ends of a TCP connection.
-func directPair(t *testing.T) (client, server net.Conn) {
+// tcpPair returns both ends of a TCP connection.
+func tcpPair(t *testing.T) (client, server net.Conn) {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -30,6 +30,12 @@ func directPair(t *testing.T) (client, server net.Conn) {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { server.Close() })
+	return client, server
+}
+
+func directPair(t *testing.T) (client, server net.Conn) {
+	t.Helper()
+	client, server = tcpPair(t)
 	return direct(client), direct(server)
 }
 

@@ -79,20 +79,7 @@ func TestEndOfPlain(t *testing.T) {
 	d := &Door{Own: func() *pki.Credentials { return nil }, Plain: plain.Load}
 	pair := func() (net.Conn, net.Conn) {
 		t.Helper()
-		l, err := net.Listen("tcp", "127.0.0.1:0")
-		if err != nil {
-			t.Fatal(err)
-		}
-		defer l.Close()
-		client, err := net.Dial("tcp", l.Addr().String())
-		if err != nil {
-			t.Fatal(err)
-		}
-		served, err := l.Accept()
-		if err != nil {
-			t.Fatal(err)
-		}
-		t.Cleanup(func() { client.Close(); served.Close() })
+		client, served := tcpPair(t)
 		if err := errors.Join(client.SetDeadline(time.Now().Add(time.Minute)), served.SetDeadline(time.Now().Add(time.Minute))); err != nil {
 			t.Fatal(err)
 		}

@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"context"
 	"log/slog"
-	"net"
 	"path/filepath"
 	"testing"
 
@@ -29,11 +28,7 @@ func unsound(from uint64) []*raft.Log {
 func TestUnsoundEntries(t *testing.T) {
 	dir, log := t.TempDir(), slog.New(slog.DiscardHandler)
 	start := func() *Raft {
-		l, err := net.Listen("tcp", "127.0.0.1:0")
-		if err != nil {
-			t.Fatal(err)
-		}
-		r, err := Start(Options{ID: "a", Dir: dir, Listen: l, Bootstrap: true, Cluster: func() string { return "" }, Logger: log}, fsm.New(nil))
+		r, err := Start(Options{ID: "a", Dir: dir, Listen: listen(t), Bootstrap: true, Cluster: func() string { return "" }, Logger: log}, fsm.New(nil))
 		if err != nil {
 			t.Fatal(err)
 		}

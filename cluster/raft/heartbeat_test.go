@@ -2,7 +2,6 @@ package raft
 
 import (
 	"log/slog"
-	"net"
 	"testing"
 	"time"
 
@@ -14,21 +13,14 @@ import (
 // startLeader starts a sole voter whose timers do not fire during a test, and a transport that plays another node.
 func startLeader(t *testing.T) (*Raft, *raft.NetworkTransport) {
 	cluster := func() string { return "one" }
-	listen := func() net.Listener {
-		l, err := net.Listen("tcp", "127.0.0.1:0")
-		if err != nil {
-			t.Fatal(err)
-		}
-		return l
-	}
 	log := slog.New(slog.DiscardHandler)
-	options := Options{ID: "old", Dir: t.TempDir(), Listen: listen(), Bootstrap: true, Cluster: cluster, Timeout: time.Hour, Logger: log}
+	options := Options{ID: "old", Dir: t.TempDir(), Listen: listen(t), Bootstrap: true, Cluster: cluster, Timeout: time.Hour, Logger: log}
 	r, err := Start(options, fsm.New(&fsm.State{}))
 	if err != nil {
 		t.Fatal(err)
 	}
 	other := raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
-		Stream: newStream(listen(), "", cluster, plain{}), MaxPool: maxPool, Timeout: time.Minute, Logger: newLogger(log),
+		Stream: newStream(listen(t), "", cluster, plain{}), MaxPool: maxPool, Timeout: time.Minute, Logger: newLogger(log),
 	})
 	t.Cleanup(func() {
 		other.Close()

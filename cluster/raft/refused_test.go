@@ -2,7 +2,6 @@ package raft
 
 import (
 	"log/slog"
-	"net"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -16,20 +15,13 @@ import (
 // wants it to get them once it takes them, and the leader to end when it is closed.
 func TestRefusedEntries(t *testing.T) {
 	cluster := func() string { return "one" }
-	listen := func() net.Listener {
-		l, err := net.Listen("tcp", "127.0.0.1:0")
-		if err != nil {
-			t.Fatal(err)
-		}
-		return l
-	}
 	log := slog.New(slog.DiscardHandler)
-	leader, err := Start(Options{ID: "leader", Dir: t.TempDir(), Listen: listen(), Bootstrap: true, Cluster: cluster, Logger: log}, fsm.New(&fsm.State{}))
+	leader, err := Start(Options{ID: "leader", Dir: t.TempDir(), Listen: listen(t), Bootstrap: true, Cluster: cluster, Logger: log}, fsm.New(&fsm.State{}))
 	if err != nil {
 		t.Fatal(err)
 	}
 	follower := raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
-		Stream: newStream(listen(), "", cluster, plain{}), MaxPool: maxPool, Timeout: transportTimeout, Logger: newLogger(log),
+		Stream: newStream(listen(t), "", cluster, plain{}), MaxPool: maxPool, Timeout: transportTimeout, Logger: newLogger(log),
 	})
 	var refuse atomic.Pointer[chan struct{}] // closed when the first refusal may go out
 	held := make(chan struct{}, 1)

@@ -7,24 +7,35 @@ import (
 	"time"
 )
 
-// Connections to Raft's port that say nothing are closed, and so are those of too many that were silent for the longest time.
-func TestSilentConnections(t *testing.T) {
+func listen(t *testing.T) net.Listener {
+	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
-	s := newStream(l, "", func() string { return "one" }, plain{})
+	return l
+}
+
+// connect returns both ends of a new connection to a stream.
+func connect(t *testing.T, s *stream) (client, served net.Conn) {
+	t.Helper()
+	client, err := net.Dial("tcp", s.Addr().String())
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { client.Close() })
+	if served, err = s.Accept(); err != nil {
+		t.Fatal(err)
+	}
+	return client, served
+}
+
+// Connections to Raft's port that say nothing are closed, and so are those of too many that were silent for the longest time.
+func TestSilentConnections(t *testing.T) {
+	s := newStream(listen(t), "", func() string { return "one" }, plain{})
 	s.wait = time.Millisecond
 	defer s.Close()
-	c, err := net.Dial("tcp", l.Addr().String())
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer c.Close()
-	served, err := s.Accept()
-	if err != nil {
-		t.Fatal(err)
-	}
+	c, served := connect(t, s)
 	if n, err := served.Read(make([]byte, 1)); err == nil {
 		t.Errorf("%d bytes came", n)
 	}
@@ -37,15 +48,8 @@ func TestSilentConnections(t *testing.T) {
 	s.wait = time.Minute
 	var clients []net.Conn
 	for range maxTaken + 3 {
-		c, err := net.Dial("tcp", l.Addr().String())
-		if err != nil {
-			t.Fatal(err)
-		}
-		defer c.Close()
+		c, served = connect(t, s)
 		clients = append(clients, c)
-		if served, err = s.Accept(); err != nil {
-			t.Fatal(err)
-		}
 	}
 	for _, c := range clients[:3] {
 		if _, err := c.Read(make([]byte, 1)); err != io.EOF {
@@ -62,24 +66,9 @@ func TestSilentConnections(t *testing.T) {
 
 // The oldest connection is not evicted if it is active.
 func TestActiveConnectionIsKept(t *testing.T) {
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	s := newStream(l, "", func() string { return "one" }, plain{})
+	s := newStream(listen(t), "", func() string { return "one" }, plain{})
 	defer s.Close()
-	connect := func() (client, served net.Conn) {
-		client, err := net.Dial("tcp", l.Addr().String())
-		if err != nil {
-			t.Fatal(err)
-		}
-		t.Cleanup(func() { client.Close() })
-		if served, err = s.Accept(); err != nil {
-			t.Fatal(err)
-		}
-		return client, served
-	}
-	client, served := connect()
+	client, served := connect(t, s)
 	for i := range 2 * maxTaken {
 		message := "X"
 		if i == 0 {
@@ -91,6 +80,6 @@ func TestActiveConnectionIsKept(t *testing.T) {
 		if n, err := served.Read(make([]byte, 1)); n != 1 || err != nil {
 			t.Fatalf("after %d other connections: read %d bytes, %v", i, n, err)
 		}
-		connect()
+		connect(t, s)
 	}
 }

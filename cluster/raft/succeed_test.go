@@ -2,7 +2,6 @@ package raft
 
 import (
 	"log/slog"
-	"net"
 	"testing"
 	"time"
 
@@ -14,11 +13,7 @@ func TestLeaderGone(t *testing.T) {
 	t.Parallel()
 	const timeout = 10 * time.Second
 	begin := func(id string) *Raft {
-		l, err := net.Listen("tcp", "127.0.0.1:0")
-		if err != nil {
-			t.Fatal(err)
-		}
-		r, err := Start(Options{ID: id, Dir: t.TempDir(), Listen: l, Bootstrap: id == "a", Cluster: func() string { return "one" }, Timeout: timeout, Logger: slog.New(slog.DiscardHandler)}, fsm.New(&fsm.State{}))
+		r, err := Start(Options{ID: id, Dir: t.TempDir(), Listen: listen(t), Bootstrap: id == "a", Cluster: func() string { return "one" }, Timeout: timeout, Logger: slog.New(slog.DiscardHandler)}, fsm.New(&fsm.State{}))
 		if err != nil {
 			t.Fatal(err)
 		}
