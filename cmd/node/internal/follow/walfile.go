@@ -37,7 +37,7 @@ func (f Files) notYet(format string, args ...any) error {
 // streamsFromPrimary reports whether the node streams directly, in which case no peer has much more WAL.
 func (f Files) streamsFromPrimary() bool {
 	s := f.current()
-	return s.State == StateStreaming && s.Message == ""
+	return s.State == StateStreaming && s.Feeder == ""
 }
 
 // Files serves WAL to clients and peers.
