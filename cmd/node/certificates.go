@@ -2,6 +2,7 @@ package node
 
 import (
 	"context"
+	"crypto/rand"
 	"errors"
 	"fmt"
 	"io"
@@ -91,7 +92,7 @@ const (
 func (n *node) receiveKeys(ctx context.Context, members []string, newcomer bool) error {
 	ctx, cancel := context.WithTimeout(ctx, keysWait)
 	defer cancel()
-	dialer, secret, by := &link.Dialer{Network: n.cfg.Network}, "", peer.Newcomer()
+	dialer, secret, by := &link.Dialer{Network: n.cfg.Network}, "", rand.Text()
 	if n.cfg.TokenFile != "" {
 		token, err := readToken(n.cfg.TokenFile)
 		if err != nil {

@@ -26,11 +26,7 @@ func (x *Archiver) helpers() []string {
 		}
 	}
 	addresses[x.cluster.ID()] = archive.Self
-	var writes []float64
-	if x.opt.WriteRates != nil {
-		writes = x.opt.WriteRates()
-	}
-	loads.AddPages(s.Map, writes)
+	loads.AddPages(s.Map, x.opt.WriteRates())
 	loads.AddLeader(x.cluster.ID())
 	turns := loads.Turns()
 	for i, id := range turns {

@@ -82,9 +82,9 @@ type Options struct {
 
 	RestoreCommand string // fetches WAL that the primary has removed; may be empty, and may contain secrets
 
-	Sources func() int // returns the number of sources that share SpoolKeep; nil means 1
+	Sources func() int // returns the number of sources that share SpoolKeep
 
-	WriteRates func() []float64 // returns the recent writes of each shard; nil means that they are equal
+	WriteRates func() []float64 // returns the recent writes of each shard
 
 	Room func(ctx context.Context) (uint64, error) // returns the unused part of the disk budget; nil without a budget
 
@@ -99,9 +99,6 @@ type Options struct {
 
 // spoolKeep returns this source's share of SpoolKeep.
 func (o *Options) spoolKeep() uint64 {
-	if o.Sources == nil {
-		return o.SpoolKeep
-	}
 	return o.SpoolKeep / uint64(o.Sources())
 }
 

@@ -74,7 +74,7 @@ func follow(t *testing.T, configure ...func(*Options)) *world {
 	data := t.TempDir()
 	opt := Options{
 		Node: "n1", SlotOwner: "c", Data: data, Spool: filepath.Join(data, "spool"), SpoolFS: disk, SpoolKeep: 1 << 30, Direct: 3, SlotGrace: time.Hour,
-		Cluster: w.cluster, Store: w.store, Peers: peers, Log: log,
+		Cluster: w.cluster, Store: w.store, Peers: peers, Log: log, Sources: func() int { return 1 },
 	}
 	for _, change := range configure {
 		change(&opt)

@@ -104,12 +104,12 @@ func (f *Follower) fork(ctx context.Context, parent, child target) error {
 }
 
 // switched commits a lineage for the primary's new timeline. On success, the new cluster state ends the current round.
-func (f *feed) switched(ctx context.Context, st target, end *stream.EndOfTimeline) error {
+func (f *feed) switched(ctx context.Context, end *stream.EndOfTimeline) error {
 	history, ok := end.NextHistory()
 	if !ok {
 		return fmt.Errorf("%w; the server's timeline history %v does not belong to timeline %d", end, end.History.Parents, end.Next)
 	}
-	p, _ := f.store.Progress(st.Branch)
+	p, _ := f.store.Progress(f.st.Branch)
 	switch {
 	case p.Consistent == 0 && p.Readable < end.Switch:
 		return nil // the caller tries again when more WAL is ingested
@@ -120,21 +120,21 @@ func (f *feed) switched(ctx context.Context, st target, end *stream.EndOfTimelin
 	case !f.control.view().Imported:
 		return nil // the base backup is about to be announced
 	}
-	if err := checkFollowable(f.cluster.State(), st.Branch, history); err != nil {
+	if err := checkFollowable(f.cluster.State(), f.st.Branch, history); err != nil {
 		return err
 	}
 	number, err := cluster.ProposeFor[uint32](ctx, f.cluster, &command.ForkBranch{
-		Parent: f.cluster.State().Keeper(st.Branch, end.Switch), Fork: end.Switch, Timeline: end.Next, History: history.Format(),
-		Succession: command.Succession{Epoch: st.TakeOverEpoch},
+		Parent: f.cluster.State().Keeper(f.st.Branch, end.Switch), Fork: end.Switch, Timeline: end.Next, History: history.Format(),
+		Succession: command.Succession{Epoch: f.st.TakeOverEpoch},
 	})
 	var refused *cluster.RejectedError
-	if errors.As(err, &refused) && f.cluster.State().Main != st.Branch {
+	if errors.As(err, &refused) && f.cluster.State().Main != f.st.Branch {
 		return nil // another node has already committed it
 	}
 	if err != nil {
 		return err
 	}
-	f.status.warn(fmt.Sprintf("the primary failed over at %[2]s from timeline %[1]d to timeline %[3]d, which is lineage %[4]d; that lineage is now main", st.Timeline, end.Switch, end.Next, number))
+	f.status.warn(fmt.Sprintf("the primary failed over at %[2]s from timeline %[1]d to timeline %[3]d, which is lineage %[4]d; that lineage is now main", f.st.Timeline, end.Switch, end.Next, number))
 	return f.control.refresh(f.cluster.State())
 }
 

@@ -45,7 +45,7 @@ func TestPacerBatchesOnlyALastingLoad(t *testing.T) {
 
 func TestOnlyAWaitingReadDemandsWAL(t *testing.T) {
 	t.Parallel()
-	r := follow(t, func(*Options) {})
+	r := follow(t)
 	const other = branch + 1
 	demanded := r.store.Demanded(other)
 	r.reads(branch, r.grow(r.wal, 1000))

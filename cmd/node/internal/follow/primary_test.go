@@ -34,7 +34,6 @@ type primary struct {
 	cut       int               // if not 0, the connection breaks after this many bytes of the next WAL message
 	conns     map[net.Conn]bool // open connections
 	flushed   pg.LSN            // last acknowledged LSN
-	asked     map[string]int    // commands, by their first word
 }
 
 // newPrimary starts a server on timeline 1, without slots.
@@ -46,7 +45,7 @@ func newPrimary(t *testing.T, w *waltest.Builder) *primary {
 	}
 	p := &primary{
 		t: t, l: l, system: w.Options().SystemID, history: wal.History{Timeline: 1}, timelines: map[pg.TimelineID]*waltest.Builder{1: w}, slots: map[string]bool{},
-		conns: map[net.Conn]bool{}, asked: map[string]int{},
+		conns: map[net.Conn]bool{},
 	}
 	p.grown = sync.NewCond(&p.mu)
 	p.done.Go(func() {
@@ -139,7 +138,6 @@ func (p *primary) serve(c net.Conn) {
 			continue
 		}
 		command := strings.Fields(strings.TrimSuffix(q.String, ";"))
-		p.do(func() { p.asked[command[0]]++ })
 		if command[0] == "START_REPLICATION" {
 			if !p.replicate(c, b, command) {
 				return

@@ -216,7 +216,7 @@ func (f *feed) receive(ctx context.Context) error {
 		wait := f.opt.Duties.Scale(refusedWait)
 		switch {
 		case ended && f.st.Until == 0:
-			err = f.switched(ctx, f.st, end)
+			err = f.switched(ctx, end)
 		case errors.As(err, &elsewhere) && f.st.Until == 0:
 			err = f.restored(ctx, elsewhere)
 		case ended && end.Switch >= f.st.Until: // all required WAL has been received

@@ -51,7 +51,7 @@ func (f *Follower) WatchStranded(ctx context.Context) error {
 			}
 			stranded := f.stranded(branch, s.at, stored)
 			err := stranded.checkReplaceable(ctx, f.store)
-			if err == nil && f.opt.MayLeave != nil {
+			if err == nil {
 				err = f.opt.MayLeave(ctx)
 			}
 			if err == nil {

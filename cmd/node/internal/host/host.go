@@ -49,8 +49,8 @@ type Host struct {
 
 	WALRanges func(*cluster.State) ([]WALRange, error) // returns this node's WAL of each lineage
 	PrimaryUp func(connectErr error) bool              // reports whether the primary runs although a connection failed
-	OnSetting func(string)                             // receives each value of synchronous_standby_names; may be nil
-	MayLeave  func(context.Context) error              // fails while branches or histories need this node; may be nil
+	OnSetting func(string)                             // receives each value of synchronous_standby_names
+	MayLeave  func(context.Context) error              // fails while branches or histories need this node
 
 	// Streams counts the receivers that may acknowledge new WAL to the primary. A receiver increments it first and then
 	// checks StreamsDirectly, so leave cannot miss one.
@@ -150,10 +150,8 @@ func (h *Host) leave(ctx context.Context, s *cluster.State) (err error) {
 	if err := h.checkHandedOver(ctx, s); err != nil {
 		return err
 	}
-	if h.MayLeave != nil {
-		if err := h.MayLeave(ctx); err != nil {
-			return err
-		}
+	if err := h.MayLeave(ctx); err != nil {
+		return err
 	}
 	if err := h.MayStopStreaming(ctx); err != nil {
 		return err

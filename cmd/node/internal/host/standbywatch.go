@@ -122,9 +122,7 @@ func (h *Host) readStandbys(ctx context.Context, s *cluster.State) (setting stri
 		return "", false
 	}
 	h.seen.Store(new(syncrep.Parse(setting).Standbys()))
-	if h.OnSetting != nil {
-		h.OnSetting(setting)
-	}
+	h.OnSetting(setting)
 	return setting, true
 }
 

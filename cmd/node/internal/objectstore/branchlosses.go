@@ -18,7 +18,7 @@ func (o *Objects) reopenBranches(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, reopenTimeout)
 	defer cancel()
 	for _, b := range o.cluster.State().Named {
-		if b.Loss.Node != o.cluster.ID() || len(o.readLosses()) > 0 {
+		if b.Loss.Node != o.cluster.ID() || len(o.Losses()) > 0 {
 			continue
 		}
 		if _, err := o.cluster.Propose(ctx, &command.AcceptBranchLoss{Branch: b.Number}); err != nil {

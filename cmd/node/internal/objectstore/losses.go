@@ -45,7 +45,8 @@ func saveList[T Loss | StrandedWAL](path string, list []T) error {
 	return disk.Replace(path, append(text, '\n'))
 }
 
-func (o *Objects) readLosses() (losses []Loss) {
+// Losses returns what the recovery could not bring back.
+func (o *Objects) Losses() (losses []Loss) {
 	text, err := os.ReadFile(filepath.Join(o.opt.Data, lossesFile))
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
@@ -67,12 +68,12 @@ func (o *Objects) regained(l Loss) bool {
 
 // EndsEarly reports whether the backup of a lineage or branch reached further than this node could recover. o may be nil.
 func (o *Objects) EndsEarly(branch uint32) bool {
-	return o != nil && slices.ContainsFunc(o.readLosses(), func(l Loss) bool { return l.Branch == branch && !o.regained(l) })
+	return o != nil && slices.ContainsFunc(o.Losses(), func(l Loss) bool { return l.Branch == branch && !o.regained(l) })
 }
 
 // reportLosses brings the duty board up to date, and removes a record that no longer applies.
 func (o *Objects) reportLosses() {
-	losses := o.readLosses()
+	losses := o.Losses()
 	var open []error
 	for _, l := range losses {
 		if !o.regained(l) {
@@ -98,7 +99,7 @@ func (o *Objects) checkNoLosses(ctx context.Context) error {
 	refuse := func(node string) error {
 		return fmt.Errorf(`nothing is deleted from the object store until the losses of the recovery on node %s are accepted; see "everpage doctor"`, node)
 	}
-	if len(o.readLosses()) > 0 {
+	if len(o.Losses()) > 0 {
 		return refuse(o.opt.Node)
 	}
 	answers := o.Registry.peers.Progress(ctx, o.cluster)

@@ -25,9 +25,6 @@ func (o *Objects) ReadOnly() bool { return o != nil && o.Backend.opt.ReadOnly }
 // Temporary reports whether the node lives for a single task. o may be nil.
 func (o *Objects) Temporary() bool { return o != nil && o.opt.Temporary }
 
-// Losses returns what the recovery could not bring back.
-func (o *Objects) Losses() []Loss { return o.readLosses() }
-
 // runReadOnly fills the shards from a store that another cluster owns, until ctx ends.
 func (o *Objects) runReadOnly(ctx context.Context) error {
 	g, ctx := errgroup.WithContext(ctx)

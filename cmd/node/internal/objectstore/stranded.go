@@ -40,7 +40,7 @@ func (o *Objects) StrandedRemedy() string {
 	}
 	const fate = "the WAL beyond the gap at which the recovery stopped is deleted once a restore in place or a new history has replaced its lineage"
 	consent := filepath.Join(o.opt.Data, consentFile)
-	if len(o.readLosses()) > 0 {
+	if len(o.Losses()) > 0 {
 		return fmt.Sprintf("%s, if you accept its loss: on node %s, rename %s to %s", fate, o.opt.Node, filepath.Join(o.opt.Data, lossesFile), consent)
 	}
 	if _, err := os.Stat(consent); err != nil {
@@ -57,7 +57,7 @@ func (o *Objects) DiscardStranded(ctx context.Context) error {
 	}
 	defer o.repairs.discarding.Unlock()
 	text, err := os.ReadFile(filepath.Join(o.opt.Data, strandedFile))
-	if errors.Is(err, fs.ErrNotExist) || o.ReadOnly() || len(o.readLosses()) > 0 {
+	if errors.Is(err, fs.ErrNotExist) || o.ReadOnly() || len(o.Losses()) > 0 {
 		return nil
 	}
 	if err != nil {

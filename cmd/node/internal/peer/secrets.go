@@ -2,7 +2,6 @@ package peer
 
 import (
 	"context"
-	"crypto/rand"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials/insecure"
@@ -25,10 +24,8 @@ func (p *Peers) Secrets(ctx context.Context, address string) (*pki.Secrets, erro
 	return secretsOf(ctx, address, c, &pb.FetchSecretsRequest{})
 }
 
-// Newcomer is a name for the time in which a node joins. With it the same token works at each try.
-func Newcomer() string { return rand.Text() }
-
 // NewcomersSecrets asks a node for the secrets of its cluster, for one that is no member yet: by a token, or by a socket on the same machine.
+// by is a random name for the time in which the node joins. With it the same token works at each try.
 func NewcomersSecrets(ctx context.Context, dialer *link.Dialer, address, token, by string) (*pki.Secrets, error) {
 	dial := dialer.Dial
 	if token == "" {

@@ -5,19 +5,14 @@ import (
 
 	"everpage/cluster"
 	"everpage/cluster/fsm"
-	"everpage/pageapi"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 )
 
 // Sources asks all other nodes about the named sources, with one call each. The result is by node ID and source name.
 func (p *Peers) Sources(ctx context.Context, c *cluster.Cluster, names []string) map[string]map[string]*pb.SourceHost {
 	all := func(string) bool { return true }
-	return ask(ctx, p, c, all, func(ctx context.Context, x fsm.Node, node pb.NodeServiceClient) (map[string]*pb.SourceHost, bool) {
+	return ask(ctx, p, c, all, func(ctx context.Context, _ fsm.Node, node pb.NodeServiceClient) (map[string]*pb.SourceHost, bool) {
 		r, err := node.State(ctx, &pb.StateRequest{Sources: names})
-		if old := r.GetProgress(); old != nil { // a release that knows only the default source
-			progress := &pb.SourceProgress{State: old.FollowState, Message: old.FollowMessage, LocalBytes: old.StoreBytes, SpoolBytes: old.SpoolBytes}
-			return map[string]*pb.SourceHost{pageapi.DefaultSource: {Node: x.Name, Condition: pageapi.HostRunning, Progress: progress}}, old.Id == x.ID
-		}
 		return r.GetSources(), err == nil
 	})
 }

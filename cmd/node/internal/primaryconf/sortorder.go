@@ -17,8 +17,7 @@ type sortTrial struct {
 	position inquiry.Position // of the server, soon after the trial; zero until it is needed
 }
 
-// reports returns the server's report with the trial that applies since the server loaded its files. Releases before 0.6
-// ignore the trial there.
+// reports returns the server's report with the trial that applies since the server loaded its files.
 //
 // A promoted standby has loaded its files while another server was still building the indexes. So after a failover that
 // is the stored trial, and fromNow is a report with the new one. Otherwise fromNow is nil.

@@ -7,13 +7,12 @@ import (
 	"testing/synctest"
 
 	"everpage/backup"
-	"everpage/cluster/fsm"
 	"everpage/deploy/test/storetest"
 )
 
 func TestChangedStoreIsReconciledBeforeTheNextRoot(t *testing.T) {
 	s := storetest.NewMemory()
-	c := newCluster(t, "a", fsm.Format)
+	c := newCluster(t, "a")
 	changed := make(chan struct{})
 	r := c.start(s)
 	r.opt.Changed = func() <-chan struct{} { return changed }

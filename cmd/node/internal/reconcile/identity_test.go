@@ -41,7 +41,7 @@ func (b *bucket) String() string { return b.url }
 // inGroup returns a test that starts with nodes that are confirmed on one store.
 func inGroup(nodes string, test func(g *group, first *bucket)) func(*testing.T) {
 	return func(t *testing.T) {
-		g := &group{t: t, cluster: newCluster(t, "id", fsm.Format), data: map[string]string{}, running: map[string]*Identity{}}
+		g := &group{t: t, cluster: newCluster(t, "id"), data: map[string]string{}, running: map[string]*Identity{}}
 		for _, letter := range nodes {
 			name := string(letter)
 			g.data[name] = t.TempDir()

@@ -25,9 +25,9 @@ type testCluster struct {
 	leader *fsm.State // that a barrier brings; nil if state is current
 }
 
-func newCluster(t *testing.T, id string, format uint32) *testCluster {
+func newCluster(t *testing.T, id string) *testCluster {
 	c := &testCluster{state: &fsm.State{}}
-	_, err := c.Propose(t.Context(), &command.MakeCluster{ID: id, Name: "main", Format: format, Shards: 1, SegmentBlocks: 16})
+	_, err := c.Propose(t.Context(), &command.MakeCluster{ID: id, Name: "main", Format: fsm.Format, Shards: 1, SegmentBlocks: 16})
 	must(t, err)
 	return c
 }
@@ -114,7 +114,7 @@ func wantState(t *testing.T, what string, r *Reconciler, want State) {
 
 func TestSetBack(t *testing.T) {
 	s := storetest.NewMemory()
-	c := newCluster(t, "a", fsm.Format)
+	c := newCluster(t, "a")
 	r := c.start(s)
 	writeRoot(t, r)
 	snapshot := *c
@@ -132,7 +132,7 @@ func TestSetBack(t *testing.T) {
 
 func TestOutdatedClusterCannotOvertake(t *testing.T) {
 	s := storetest.NewMemory()
-	c := newCluster(t, "a", fsm.Format)
+	c := newCluster(t, "a")
 	writeRoot(t, c.start(s))
 	snapshot := *c
 	writeRoot(t, c.start(s))
@@ -149,7 +149,7 @@ func TestOutdatedClusterCannotOvertake(t *testing.T) {
 
 func TestFailedWritesKeepTheNewestRootKnown(t *testing.T) {
 	s := storetest.NewMemory()
-	c := newCluster(t, "a", fsm.Format)
+	c := newCluster(t, "a")
 	writeRoot(t, c.start(s))
 	for range 300 {
 		_, err := c.start(s).Stamp(t.Context())
@@ -164,7 +164,7 @@ func TestRootsOfEarlierReleases(t *testing.T) {
 	s := storetest.NewMemory()
 	root := backup.Root{Branches: []backup.BranchRoot{{Branch: 1, Manifests: []backup.ManifestRoot{{Ref: "m", LSN: 200}}}}}
 	putRoot(t, s, root)
-	c := newCluster(t, "a", fsm.Format)
+	c := newCluster(t, "a")
 	wantState(t, "an unknown lineage", c.start(s), Outdated)
 	c.state.NextBranch = 2
 	wantState(t, "a deleted lineage", c.start(s), Reconciled)
@@ -174,7 +174,7 @@ func TestRootsOfEarlierReleases(t *testing.T) {
 	c.state.Manifests[0].LSN = 200
 	wantState(t, "the same manifest", c.start(s), Reconciled)
 
-	recovered := newCluster(t, "b", fsm.Format)
+	recovered := newCluster(t, "b")
 	must(t, Adopt(t.Context(), recovered, &root))
 	wantState(t, "after a recovery", recovered.start(s), Reconciled)
 }
@@ -183,10 +183,10 @@ func TestClaims(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const firstClaim, secondClaim = "owner/0000000000000001", "owner/0000000000000002"
 		s := storetest.NewMemory()
-		first := newCluster(t, "a", fsm.Format)
+		first := newCluster(t, "a")
 		root := writeRoot(t, first.start(s))
 		beforeRecovery := copyOf(t, s)
-		second := newCluster(t, "b", fsm.Format)
+		second := newCluster(t, "b")
 		wantState(t, "an unrelated cluster", second.start(s), Fenced)
 		unclaimed := copyOf(t, s)
 		must(t, unclaimed.Delete(t.Context(), firstClaim))
@@ -238,14 +238,14 @@ func TestClaims(t *testing.T) {
 func TestWriterNoticesASuccessor(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := storetest.NewMemory()
-		r := newCluster(t, "a", fsm.Format).start(s)
+		r := newCluster(t, "a").start(s)
 		writeRoot(t, r)
 		for range 2 {
 			time.Sleep(backup.HeartbeatWatch)
 			must(t, r.Admit(t.Context()))
 		}
 
-		must(t, newCluster(t, "b", fsm.Format).start(s).opt.Owner.Take(t.Context()))
+		must(t, newCluster(t, "b").start(s).opt.Owner.Take(t.Context()))
 		time.Sleep(backup.HeartbeatWatch)
 		if err := r.Admit(t.Context()); !errors.Is(err, backup.ErrTaken) || r.State() != Fenced {
 			t.Errorf("after the store was taken: %s (%v)", r.State(), err)

@@ -71,9 +71,7 @@ func (n *Services) progress() *pb.NodeProgress {
 	}
 	p.WalGap, p.MayRestoreWal = n.follow.Gap()
 	p.Health = n.health(st.WriteErr)
-	if n.opt.PageReads != nil {
-		p.PageReads = n.opt.PageReads()
-	}
+	p.PageReads = n.opt.PageReads()
 	if n.opt.Accidents != nil {
 		for _, count := range n.opt.Accidents.Counts() {
 			p.UnusualTransactions += count

@@ -53,7 +53,7 @@ type Options struct {
 	PasswordRemedy func(conninfo string, kind pg.ServerKind) string
 	// Unused lists the keys of the node's configuration file that have no effect on it.
 	Unused []*pb.UnusedSetting
-	// PageReads returns the node's totals. It may be nil.
+	// PageReads returns the node's totals.
 	PageReads func() *pb.PageReads
 
 	Server    *Server

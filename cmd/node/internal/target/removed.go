@@ -17,7 +17,6 @@ import (
 type removal struct {
 	what  string
 	start pg.LSN // at and below it all is there
-	end   pg.LSN // of the commit
 }
 
 // underWay are the removals that had begun at an LSN and had not committed there, the oldest first.
@@ -47,7 +46,6 @@ func (rs *Resolver) underWay(branch uint32, progress chunk.Progress, at pg.LSN) 
 		}
 		c, ok, err := rs.Store.CommitOfXID(branch, r.XID)
 		if err == nil && ok && c.Commit && c.Start >= r.Start && c.End > at {
-			x.end = c.End
 			out = append(out, x)
 		}
 		return err
