@@ -5,7 +5,6 @@ import (
 	"path/filepath"
 
 	"everpage/cmd/node/internal/accidents"
-	"everpage/pageapi"
 	"everpage/wal/pg"
 )
 
@@ -25,14 +24,12 @@ func (s *source) newAccidents() *accidents.Counter {
 
 // routine reads through the page API, because other nodes may have the shards of the catalogs.
 func (s *source) routine(ctx context.Context, lineage uint32, first, last pg.LSN) (map[pg.LSN]bool, error) {
-	n := s.node
-	client, err := pageapi.NewClientWith([]string{n.cfg.Listen}, n.dialer)
+	client, err := s.connect()
 	if err != nil {
 		return nil, err
 	}
 	defer client.Close()
-	client.UseSource(s.name)
-	return n.cfg.Routine(ctx, client, lineage, first, last)
+	return s.node.cfg.Routine(ctx, client, lineage, first, last)
 }
 
 // runFollower runs the follower, and the counter that it feeds.

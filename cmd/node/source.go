@@ -105,6 +105,16 @@ func (n *node) openSource(id string, backend *objectstore.Backend) (_ *source, e
 
 func (s *source) path(name string) string { return filepath.Join(s.dir, name) }
 
+// connect returns a client that reads the source's pages from whichever nodes have them.
+func (s *source) connect() (*pageapi.Client, error) {
+	client, err := pageapi.NewClientWith([]string{s.node.cfg.Listen}, s.node.dialer)
+	if err != nil {
+		return nil, err
+	}
+	client.UseSource(s.name)
+	return client, nil
+}
+
 // othersDir is where the directories of other sources lie within this one's; "" if none do.
 func (s *source) othersDir() string {
 	if s.dir != s.node.cfg.Data {
@@ -167,8 +177,7 @@ func (s *source) assemble(ctx context.Context, started time.Time) (err error) {
 		Store:    s.store,
 		Peers:    s.peers,
 		Follower: s.follower,
-		Address:  cfg.Listen,
-		Dialer:   n.dialer,
+		Connect:  s.connect,
 		Log:      s.log,
 		Duties:   s.duties,
 	})
@@ -182,8 +191,7 @@ func (s *source) assemble(ctx context.Context, started time.Time) (err error) {
 		Started:        started,
 		Data:           s.dir,
 		Spool:          s.path(spoolDir),
-		Address:        cfg.Listen,
-		Dialer:         n.dialer,
+		Connect:        s.connect,
 		PasswordRemedy: s.passwordRemedy,
 		Unused:         unusedToWire(cfg.UnusedSettings),
 		PageReads:      n.reads.Totals,

@@ -13,7 +13,6 @@ import (
 
 	"everpage/chunk"
 	"everpage/cluster"
-	"everpage/cluster/link"
 	"everpage/cmd/node/internal/duty"
 	"everpage/cmd/node/internal/follow"
 	"everpage/cmd/node/internal/peer"
@@ -30,8 +29,7 @@ type Options struct {
 	Store    *chunk.Store
 	Peers    *peer.Peers
 	Follower *follow.Follower
-	Address  string       // of this node's page service, which is asked for the names of relations
-	Dialer   *link.Dialer // connects to it, and to the others
+	Connect  func() (*pageapi.Client, error) // to the pages of the source, which have the names of relations
 	Log      *slog.Logger
 	Duties   *duty.Board
 }
@@ -212,10 +210,7 @@ func (i *Inspector) name(ctx context.Context, at pageapi.Position, list []Relati
 	}
 	ctx, cancel := context.WithTimeout(ctx, nameWait)
 	defer cancel()
-	client, err := pageapi.NewClientWith([]string{i.opt.Address}, i.opt.Dialer)
-	if err == nil {
-		client.UseSource(i.opt.Cluster.State().SourceName())
-	}
+	client, err := i.opt.Connect()
 	if err != nil {
 		return
 	}

@@ -60,7 +60,7 @@ func PlaceSources(ctx context.Context, c *cluster.Cluster, peers *peer.Peers, de
 
 func (p *hostPlacer) conditions() hostplan.Conditions {
 	c := hostplan.Conditions{
-		Down:      func(id string) time.Duration { return downFor(p.cluster, id, p.since) },
+		Down:      func(id string) time.Duration { return peer.DownFor(p.cluster, id, p.since) },
 		LeadAfter: cluster.LeadLease, DeadAfter: p.deadAfter, Unfit: map[hostplan.Stay]bool{}, Stalled: map[string]bool{},
 	}
 	for id, since := range p.moving {

@@ -128,18 +128,7 @@ func (l *leader) duties(ctx context.Context) error {
 }
 
 // downFor is how long a node has been away, 0 if it is there. A node that was never seen counts from when this node began to lead.
-func (l *leader) downFor(id string) time.Duration { return downFor(l.cluster, id, l.since) }
-
-func downFor(c *cluster.Cluster, id string, leading time.Time) time.Duration {
-	alive, since := c.Alive(id)
-	if alive {
-		return 0
-	}
-	if since.Before(leading) {
-		since = leading
-	}
-	return max(time.Since(since), 1)
-}
+func (l *leader) downFor(id string) time.Duration { return peer.DownFor(l.cluster, id, l.since) }
 
 // propose proposes, and takes it easy when the state has moved on meanwhile.
 func (l *leader) propose(ctx context.Context, c command.Command) error {

@@ -74,8 +74,5 @@ func (p Branches) Fetch(ctx context.Context, address string, branch uint32, afte
 	if err != nil {
 		return nil, pageapi.CallError(address, err)
 	}
-	return &received{address: address, next: func() ([]byte, error) {
-		m, err := s.Recv()
-		return m.GetData(), err
-	}}, nil
+	return receive(address, s.Recv), nil
 }

@@ -25,6 +25,13 @@ type received struct {
 	buf     []byte
 }
 
+func receive[M interface{ GetData() []byte }](address string, recv func() (M, error)) io.Reader {
+	return &received{address: address, next: func() ([]byte, error) {
+		m, err := recv()
+		return m.GetData(), err
+	}}
+}
+
 func (r *received) Read(p []byte) (int, error) {
 	for len(r.buf) == 0 {
 		b, err := r.next()
@@ -55,10 +62,7 @@ func (p *Peers) Layer(ctx context.Context, address string, branch uint32, of pla
 	if err != nil {
 		return nil, pageapi.CallError(address, err)
 	}
-	return &received{address: address, next: func() ([]byte, error) {
-		m, err := s.Recv()
-		return m.GetData(), err
-	}}, nil
+	return receive(address, s.Recv), nil
 }
 
 // Metadata is all that is small at a peer.
@@ -71,10 +75,7 @@ func (p *Peers) Metadata(ctx context.Context, address string, branch uint32) (io
 	if err != nil {
 		return nil, pageapi.CallError(address, err)
 	}
-	return &received{address: address, next: func() ([]byte, error) {
-		m, err := s.Recv()
-		return m.GetData(), err
-	}}, nil
+	return receive(address, s.Recv), nil
 }
 
 // Versions are the versions that a page is made of at a peer; here is false where that node can't say anything of it.

@@ -66,6 +66,18 @@ func Replicas(c *cluster.Cluster, p placement.Place) []string {
 	return append(alive, silent...)
 }
 
+// DownFor returns how long a node has been away, counted from start at the earliest. It is 0 only if the node is alive.
+func DownFor(c *cluster.Cluster, id string, start time.Time) time.Duration {
+	alive, since := c.Alive(id)
+	if alive {
+		return 0
+	}
+	if since.Before(start) {
+		since = start
+	}
+	return max(time.Since(since), 1)
+}
+
 // answerWait is how long other nodes may take to say how far they are.
 const answerWait = time.Second
 

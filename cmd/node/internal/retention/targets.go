@@ -10,6 +10,7 @@ import (
 	"everpage/cluster"
 	"everpage/cluster/command"
 	"everpage/cluster/fsm"
+	"everpage/cmd/node/internal/peer"
 	"everpage/wal"
 	"everpage/wal/pg"
 )
@@ -281,11 +282,7 @@ func (r *Retention) Advance(ctx context.Context) error {
 
 // Silence is how long a node has not been seen.
 func (r *Retention) Silence(id string) time.Duration {
-	alive, since := r.opt.Cluster.Alive(id)
-	if alive {
-		return 0
-	}
-	return max(time.Since(since), 1)
+	return peer.DownFor(r.opt.Cluster, id, time.Time{})
 }
 
 // Readable returns the end of a lineage's history on this node.

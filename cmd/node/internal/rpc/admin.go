@@ -126,9 +126,7 @@ func adminError(err error) error {
 	switch {
 	case errors.Is(err, stream.ErrConninfo):
 		code = codes.InvalidArgument
-	case errors.Is(err, stream.ErrUnreachable), errors.Is(err, stream.ErrStarting), errors.Is(err, context.DeadlineExceeded):
-		code = codes.Unavailable
-	case errors.Is(err, cluster.ErrNoLeader):
+	case errors.Is(err, stream.ErrUnreachable), errors.Is(err, stream.ErrStarting), errors.Is(err, context.DeadlineExceeded), errors.Is(err, cluster.ErrNoLeader):
 		code = codes.Unavailable
 	case errors.Is(err, follow.ErrState), errors.As(err, new(host.HangError)), errors.As(err, &refused):
 		code = codes.FailedPrecondition

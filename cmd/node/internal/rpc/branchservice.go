@@ -21,7 +21,7 @@ func newBranchService(n *Services) *branchService {
 	home := n.home()
 	return &branchService{n: n, Service: &branchrpc.Service{
 		Cluster: n.cluster, Source: home.cluster, IsBranch: n.isBranch, Named: n.opt.Named, Store: n.store,
-		Connect: home.connect, SetTimeline: home.setTimeline, AwaitRoot: home.awaitRoot, OwnerOf: ownerOf, Status: adminError,
+		Connect: n.opt.Connect, SetTimeline: home.setTimeline, AwaitRoot: home.awaitRoot, OwnerOf: ownerOf, Status: adminError,
 		Readable: func(ctx context.Context, at pageapi.Position) (pageapi.Position, error) {
 			return home.pages.Position(ctx, at, resolveWait)
 		},
@@ -31,16 +31,6 @@ func newBranchService(n *Services) *branchService {
 			}
 		},
 	}}
-}
-
-// connect returns a client that reads the source's pages from whichever nodes have them.
-func (n *Services) connect() (*pageapi.Client, error) {
-	client, err := pageapi.NewClientWith([]string{n.opt.Address}, n.opt.Dialer)
-	if err != nil {
-		return nil, err
-	}
-	client.UseSource(n.cluster.State().SourceName())
-	return client, nil
 }
 
 // setTimeline gives a branch the timeline after the one at its fork, as a clone gets. Branches of branches share it, since

@@ -86,9 +86,8 @@ func coded(err error) error {
 		code = pageapi.WrongOwner
 	case errors.Is(err, chunk.ErrNotFound), errors.Is(err, chunk.ErrNoBranch):
 		code = pageapi.NotFound
-	case errors.Is(err, chunk.ErrNoRedoer):
-		code = pageapi.Unavailable
-	case errors.Is(err, chunk.ErrNotYet), errors.Is(err, chunk.ErrClosed), errors.Is(err, context.DeadlineExceeded), errors.Is(err, context.Canceled):
+	case errors.Is(err, chunk.ErrNoRedoer), errors.Is(err, chunk.ErrNotYet), errors.Is(err, chunk.ErrClosed),
+		errors.Is(err, context.DeadlineExceeded), errors.Is(err, context.Canceled):
 		code = pageapi.Unavailable
 	}
 	return pageapi.Errorf(code, "%w", err)

@@ -12,7 +12,6 @@ import (
 	"everpage/chunk"
 	"everpage/cluster"
 	"everpage/cluster/fsm"
-	"everpage/cluster/link"
 	"everpage/cluster/placement"
 	"everpage/cmd/node/internal/accidents"
 	"everpage/cmd/node/internal/clocks"
@@ -44,8 +43,8 @@ type Options struct {
 	StoreKeys                  string        // fingerprint of the keys that encrypt the object store; "": there are none
 	Grace                      time.Duration // how old an object of the object store must be that is garbage
 	DeadAfter                  time.Duration // see failover.Options
-	Address                    string        // of this node's page service
-	Dialer                     *link.Dialer  // connects to it, and to the others
+	// Connect returns a client that reads the source's pages from whichever nodes have them.
+	Connect func() (*pageapi.Client, error)
 
 	// DeclaresRetention says that the node's settings give the source its first retention, which may be forever.
 	DeclaresRetention bool
