@@ -20,6 +20,7 @@ import (
 	"everpage/cmd/node/internal/peer"
 	"everpage/pageapi"
 	"everpage/wal/disk"
+	"everpage/wal/retry"
 )
 
 // keysDir is below Config.Data.
@@ -72,14 +73,10 @@ const outsideEvery = time.Minute
 
 // watchOutside reads them again, since whoever renews them does not tell the node. While they can't be read those count that it has.
 func (n *node) watchOutside(ctx context.Context) error {
-	for {
-		select {
-		case <-ctx.Done():
-			return ctx.Err()
-		case <-time.After(outsideEvery):
-		}
+	for retry.Sleep(ctx, outsideEvery) == nil {
 		n.duties.Report(duty.Node, "reloading the certificates of --tls-cert", n.loadOutside())
 	}
+	return ctx.Err()
 }
 
 const (
@@ -123,10 +120,8 @@ func (n *node) receiveKeys(ctx context.Context, members []string, newcomer bool)
 			n.cfg.Logger.Debug("no member on this machine can issue a certificate", "reason", errors.Join(errs...))
 			return nil
 		}
-		select {
-		case <-ctx.Done():
+		if retry.Sleep(ctx, keysRetry) != nil {
 			return fmt.Errorf("could not reach a member that can issue a certificate to this node: %w", errors.Join(errs...))
-		case <-time.After(keysRetry):
 		}
 	}
 }

@@ -21,6 +21,7 @@ import (
 	"everpage/pageapi/pgcatalog"
 	"everpage/redo"
 	"everpage/wal/pg"
+	"everpage/wal/retry"
 )
 
 // Options say what an inspector works with.
@@ -86,12 +87,7 @@ const (
 func (i *Inspector) Run(ctx context.Context) error {
 	told := map[pg.RelFork]pg.LSN{}
 	wait := time.Second // soon after a start: a new release may repair what an older one left
-	for {
-		select {
-		case <-ctx.Done():
-			return ctx.Err()
-		case <-time.After(wait):
-		}
+	for retry.Sleep(ctx, wait) == nil {
 		began := time.Now()
 		var err error
 		if i.opt.Cluster.IsLeader() {
@@ -107,6 +103,7 @@ func (i *Inspector) Run(ctx context.Context) error {
 		}
 		wait = max(i.opt.Duties.Scale(lookEvery), lookShare*time.Since(began))
 	}
+	return ctx.Err()
 }
 
 // Found returns the report of the last inspection. The caller must not modify it.

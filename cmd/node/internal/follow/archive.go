@@ -205,21 +205,20 @@ func (x *Archiver) startTail(ctx context.Context, st target, spool *wal.Spool) (
 	}
 	a, unregister := x.register(st, archive.Options{})
 	ctx, cancel := context.WithCancel(ctx)
-	done := make(chan struct{})
-	go func() {
-		defer close(done)
+	var archiving sync.WaitGroup
+	archiving.Go(func() {
 		defer unregister()
 		if err := whileLeading(ctx, x.cluster, func(ctx context.Context) error { return a.Run(ctx, spool) }); err != nil && ctx.Err() == nil {
 			x.status.warn("could not archive the WAL of an old timeline: " + err.Error())
 		}
-	}()
+	})
 	archived = func() pg.LSN {
 		if x.cluster.IsLeader() {
 			return a.Status().End
 		}
 		return x.recoveryStart(st.Branch) // the next leader may lack the WAL after this
 	}
-	return archived, func() { cancel(); <-done }
+	return archived, func() { cancel(); archiving.Wait() }
 }
 
 // walFromPeers reads WAL from another node's spool. Every node retains the WAL that the object store lacks.

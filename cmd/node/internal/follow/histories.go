@@ -123,10 +123,8 @@ func withAttachHint(s *cluster.State, err error) error {
 		return fmt.Errorf("%w\nIf an empty server has taken the place of a lost primary, stop it and restore the primary, as \"everpage doctor\" describes. "+
 			"If this is the correct server, run \"everpage attach CONNINFO\" to start a new history; the old one is kept", err)
 	}
-	for _, other := range []error{stream.ErrMajor, stream.ErrSegment} {
-		if errors.Is(err, other) {
-			return fmt.Errorf("%w\nIf this is the correct server, run \"everpage attach CONNINFO\" to start a new history; the old one is kept", err)
-		}
+	if errors.Is(err, stream.ErrMajor) || errors.Is(err, stream.ErrSegment) {
+		return fmt.Errorf("%w\nIf this is the correct server, run \"everpage attach CONNINFO\" to start a new history; the old one is kept", err)
 	}
 	if isOutdatedServer(err) {
 		return fmt.Errorf("%w; %s", err, outdatedRemedy(s))

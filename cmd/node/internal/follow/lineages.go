@@ -127,8 +127,7 @@ func (f *feed) switched(ctx context.Context, end *stream.EndOfTimeline) error {
 		Parent: f.cluster.State().Keeper(f.st.Branch, end.Switch), Fork: end.Switch, Timeline: end.Next, History: history.Format(),
 		Succession: command.Succession{Epoch: f.st.TakeOverEpoch},
 	})
-	var refused *cluster.RejectedError
-	if errors.As(err, &refused) && f.cluster.State().Main != f.st.Branch {
+	if _, refused := errors.AsType[*cluster.RejectedError](err); refused && f.cluster.State().Main != f.st.Branch {
 		return nil // another node has already committed it
 	}
 	if err != nil {

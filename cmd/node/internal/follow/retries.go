@@ -79,8 +79,7 @@ func (t *retries) afterPersistent(err error, took time.Duration) next {
 	if t.persistent > 1 { // the failure is repeatable
 		n.state = StateStopped
 	}
-	var backup failedBackup
-	switch costly := errors.As(err, &backup); {
+	switch _, costly := errors.AsType[failedBackup](err); {
 	case costly && t.persistent > len(backupWaits):
 		n.wait = never
 		n.message = fmt.Sprintf("%v\nThe base backup has failed %d times in a row and will not be retried. "+

@@ -2,6 +2,7 @@ package follow
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -113,9 +114,7 @@ func (f Files) Part(ctx context.Context, branch uint32, name string, from pg.LSN
 
 func (f Files) segment(ctx context.Context, branch uint32, name string, from pg.LSN, send func(end, at pg.LSN, piece []byte) error) error {
 	s := f.cluster.State()
-	if branch == 0 {
-		branch = s.MainBranch()
-	}
+	branch = cmp.Or(branch, s.MainBranch())
 	system := s.SystemOf(branch)
 	size := wal.SegmentSize(system.WALSegmentSize)
 	g, err := wal.ParseSegmentName(name, size)

@@ -39,12 +39,7 @@ var errReported = errors.New("enough is reported")
 func Report(ctx context.Context, c *cluster.Cluster, store *chunk.Store, duties *duty.Board) error {
 	branches := map[uint32]*comparison{}
 	wait := catalogEvery
-	for {
-		select {
-		case <-ctx.Done():
-			return ctx.Err()
-		case <-time.After(wait):
-		}
+	for retry.Sleep(ctx, wait) == nil {
 		began := time.Now()
 		var batch catalog.Batch
 		s := c.State()
@@ -67,6 +62,7 @@ func Report(ctx context.Context, c *cluster.Cluster, store *chunk.Store, duties 
 		}
 		duties.Report(duty.Housekeeping, "updating the chunk catalog", errors.Join(errs...))
 	}
+	return ctx.Err()
 }
 
 // Here are the branches of the cluster that this node has.

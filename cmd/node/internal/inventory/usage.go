@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"maps"
 	"math"
 	"slices"
 	"sync"
@@ -14,6 +15,7 @@ import (
 	"everpage/cluster/placement"
 	"everpage/cmd/node/internal/duty"
 	"everpage/wal/pg"
+	"everpage/wal/retry"
 )
 
 const (
@@ -119,12 +121,7 @@ func (u *Usage) Measure(ctx context.Context, duties *duty.Board) error {
 	wait := duties.Scale(UsageEvery) / 10
 	var measured time.Time
 	var size uint64 // of the store then
-	for {
-		select {
-		case <-ctx.Done():
-			return ctx.Err()
-		case <-time.After(wait):
-		}
+	for retry.Sleep(ctx, wait) == nil {
 		began := time.Now()
 		u.look(began, u.store.ShardWrites())
 		now := u.store.Stats().DiskBytes
@@ -153,6 +150,7 @@ func (u *Usage) Measure(ctx context.Context, duties *duty.Board) error {
 		u.mu.Unlock()
 		wait = max(duties.Scale(UsageEvery), usageShare*time.Since(began))
 	}
+	return ctx.Err()
 }
 
 // Report is what the leader is told: all shards that cost something, and the chunks that stand out. Work is the pages read a second.
@@ -173,11 +171,7 @@ func (u *Usage) Report() map[placement.Place]placement.Load {
 	for _, c := range u.huge {
 		add(c.Chunk, c.Bytes)
 	}
-	list := make([]placement.Chunk, 0, len(u.hotter))
-	for c := range u.hotter {
-		list = append(list, c)
-	}
-	slices.SortFunc(list, func(a, b placement.Chunk) int { return cmp.Or(cmp.Compare(u.hotter[b], u.hotter[a]), a.Compare(b)) })
+	list := slices.SortedFunc(maps.Keys(u.hotter), func(a, b placement.Chunk) int { return cmp.Or(cmp.Compare(u.hotter[b], u.hotter[a]), a.Compare(b)) })
 	for _, c := range list[:min(len(list), reportedChunks)] {
 		add(c, 0)
 	}

@@ -74,11 +74,10 @@ func (n *Replicas) recoverableUpTo(ctx context.Context, s *cluster.State, branch
 		// Nodes with a disk budget may have as little of it themselves.
 		if others && (n.opt.Full == nil || at == 0) {
 			_, err := n.cluster.Propose(ctx, &command.LoseReplica{Of: command.OfPlace(placement.Place{Shard: shard}), Node: n.cluster.ID()})
-			var refused *cluster.RejectedError
-			switch {
+			switch _, refused := errors.AsType[*cluster.RejectedError](err); {
 			case err == nil:
 				at = durable.Resume
-			case !errors.As(err, &refused):
+			case !refused:
 				return nil, err
 			}
 		}

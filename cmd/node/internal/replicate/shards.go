@@ -256,9 +256,8 @@ func (n *Replicas) take(ctx context.Context, s *cluster.State, branches []uint32
 	}
 	if fetchable && r.Role != placement.Joining && len(a.Serving()) > 1 {
 		// The map says that this node has it: its disk must have lost it. Others may have the rest; until then reads ask them.
-		var refused *cluster.RejectedError
 		_, err := n.cluster.Propose(ctx, &command.LoseReplica{Of: of, Node: n.cluster.ID()})
-		if err != nil && !errors.As(err, &refused) {
+		if _, refused := errors.AsType[*cluster.RejectedError](err); err != nil && !refused {
 			return err
 		}
 	}

@@ -13,6 +13,7 @@ import (
 	"everpage/cmd/node/internal/peer"
 	"everpage/wal"
 	"everpage/wal/pg"
+	"everpage/wal/retry"
 )
 
 // Target is where a branch's history could begin now.
@@ -259,14 +260,8 @@ func (r *Retention) Advance(ctx context.Context) error {
 		}
 		moved = true
 	}
-	if moved {
-		grace := time.NewTimer(r.opt.Grace)
-		defer grace.Stop()
-		select {
-		case <-grace.C:
-		case <-ctx.Done():
-			return ctx.Err()
-		}
+	if moved && retry.Sleep(ctx, r.opt.Grace) != nil {
+		return ctx.Err()
 	}
 	policy := st.Kept()
 	st = c.State()

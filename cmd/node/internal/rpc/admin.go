@@ -241,12 +241,10 @@ func (n *Services) branchInfo(ctx context.Context, b uint32) (*pb.BranchInfo, er
 		return nil, err
 	}
 	if first != nil {
-		t := int64(first.Time)
-		info.OldestTimeUs = &t
+		info.OldestTimeUs = new(int64(first.Time))
 	}
 	if last != nil {
-		t := int64(last.Time)
-		info.NewestTimeUs = &t
+		info.NewestTimeUs = new(int64(last.Time))
 	}
 	return info, nil
 }

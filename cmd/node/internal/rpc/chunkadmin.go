@@ -1,8 +1,8 @@
 package rpc
 
 import (
+	"cmp"
 	"context"
-	"fmt"
 
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
@@ -28,10 +28,7 @@ func chunkName(c placement.Chunk) *pb.ChunkName {
 // ListChunks lists the chunks that there are now, as the cluster's inventory has them on every node.
 func (a *admin) ListChunks(ctx context.Context, r *pb.ListChunksRequest) (*pb.ListChunksResponse, error) {
 	s := a.n.cluster.State()
-	limit := int(r.Limit)
-	if limit == 0 {
-		limit = listedChunks
-	}
+	limit := cmp.Or(int(r.Limit), listedChunks)
 	branch := a.n.pages.branch(r.Branch)
 	p, ok := a.n.store.Progress(branch)
 	if !ok || p.Consistent == 0 {
@@ -148,9 +145,9 @@ func (a *admin) MoveChunk(ctx context.Context, r *pb.MoveChunkRequest) (*pb.Move
 	of := s.Layout().Of(c)
 	switch {
 	case of.Replica(to) != nil:
-		return nil, status.Error(codes.FailedPrecondition, fmt.Sprintf("node %s already has chunk %s", r.To, c))
+		return nil, status.Errorf(codes.FailedPrecondition, "node %s already has chunk %s", r.To, c)
 	case from != "" && of.Replica(from) == nil:
-		return nil, status.Error(codes.FailedPrecondition, fmt.Sprintf("node %s has no replica of chunk %s", r.From, c))
+		return nil, status.Errorf(codes.FailedPrecondition, "node %s has no replica of chunk %s", r.From, c)
 	}
 	if s.Layout().Override(c) == nil {
 		if _, err := a.n.cluster.Propose(ctx, &command.SplitChunk{Chunk: c, Epoch: of.Epoch, Pinned: true}); err != nil {
@@ -168,7 +165,7 @@ func (a *admin) ends(s *cluster.State, toName, fromName string) (to, from string
 		return "", "", err
 	}
 	if alive, _ := a.n.cluster.Alive(to); !alive {
-		return "", "", status.Error(codes.FailedPrecondition, fmt.Sprintf("cannot move a chunk to node %s: it does not respond", toName))
+		return "", "", status.Errorf(codes.FailedPrecondition, "cannot move a chunk to node %s: it does not respond", toName)
 	}
 	if fromName != "" {
 		if from, err = nodeNamed(s, fromName); err != nil {

@@ -14,9 +14,11 @@ import (
 
 	"everpage/cluster"
 	"everpage/cluster/command"
+	"everpage/cluster/fsm"
 	"everpage/cluster/placement"
 	"everpage/cmd/node/internal/follow"
 	"everpage/cmd/node/internal/survey"
+
 	pb "everpage/pageapi/pagepb/everpage/v1"
 )
 
@@ -109,7 +111,7 @@ func countReplicas(source *cluster.Cluster) ReplicaCount {
 func nodeNamed(s *cluster.State, name string) (string, error) {
 	n := s.NodeNamed(name)
 	if n == nil {
-		return "", status.Error(codes.FailedPrecondition, fmt.Sprintf(`node %s is not a member of the cluster; run "everpage node list" to see the members`, name))
+		return "", status.Errorf(codes.FailedPrecondition, `node %s is not a member of the cluster; run "everpage node list" to see the members`, name)
 	}
 	return n.ID, nil
 }
@@ -131,7 +133,7 @@ func (a *admin) SetNode(ctx context.Context, r *pb.SetNodeRequest) (*pb.SetNodeR
 	case "remove":
 		return &pb.SetNodeResponse{}, a.removeNode(ctx, id, r)
 	default:
-		return nil, status.Error(codes.InvalidArgument, fmt.Sprintf("unknown action %q", r.Action))
+		return nil, status.Errorf(codes.InvalidArgument, "unknown action %q", r.Action)
 	}
 	_, err = a.n.cluster.Propose(ctx, cmd)
 	return &pb.SetNodeResponse{}, adminError(err)
@@ -158,10 +160,10 @@ func (a *admin) MoveShard(ctx context.Context, r *pb.MoveShardRequest) (*pb.Move
 		return nil, err
 	}
 	if int(r.Shard) >= len(s.Map) {
-		return nil, status.Error(codes.FailedPrecondition, fmt.Sprintf("shard %d does not exist: the cluster has %d shards, numbered from 0", r.Shard, len(s.Map)))
+		return nil, status.Errorf(codes.FailedPrecondition, "shard %d does not exist: the cluster has %d shards, numbered from 0", r.Shard, len(s.Map))
 	}
 	if alive, _ := a.n.cluster.Alive(to); !alive {
-		return nil, status.Error(codes.FailedPrecondition, fmt.Sprintf("cannot move a shard to node %s: it does not respond", r.To))
+		return nil, status.Errorf(codes.FailedPrecondition, "cannot move a shard to node %s: it does not respond", r.To)
 	}
 	from := ""
 	if r.From != "" {
@@ -169,7 +171,7 @@ func (a *admin) MoveShard(ctx context.Context, r *pb.MoveShardRequest) (*pb.Move
 			return nil, err
 		}
 		if s.Map[r.Shard].Replica(from) == nil {
-			return nil, status.Error(codes.FailedPrecondition, fmt.Sprintf("node %s has no replica of shard %d", r.From, r.Shard))
+			return nil, status.Errorf(codes.FailedPrecondition, "node %s has no replica of shard %d", r.From, r.Shard)
 		}
 	}
 	_, err = a.n.cluster.Propose(ctx, &command.AddReplica{Of: command.Of{Shard: placement.Shard(r.Shard)}, Node: to, Epoch: s.Map[r.Shard].Epoch, Replaces: from})
@@ -184,11 +186,11 @@ var settings = []string{"replicas", "tls"}
 
 func (a *admin) SetCluster(ctx context.Context, r *pb.SetClusterRequest) (*pb.SetClusterResponse, error) {
 	if !slices.Contains(settings, r.Key) {
-		return nil, status.Error(codes.InvalidArgument, fmt.Sprintf("unknown setting %q: valid settings are %q", r.Key, settings))
+		return nil, status.Errorf(codes.InvalidArgument, "unknown setting %q: valid settings are %q", r.Key, settings)
 	}
 	if r.Key == "tls" {
 		if r.Value != "required" && r.Value != "optional" {
-			return nil, status.Error(codes.InvalidArgument, fmt.Sprintf("invalid value %q for tls: must be required or optional", r.Value))
+			return nil, status.Errorf(codes.InvalidArgument, "invalid value %q for tls: must be required or optional", r.Value)
 		}
 		if r.Value == "required" {
 			a.awaitCertificates(ctx)
@@ -198,7 +200,7 @@ func (a *admin) SetCluster(ctx context.Context, r *pb.SetClusterRequest) (*pb.Se
 	}
 	n, err := strconv.Atoi(r.Value)
 	if err != nil {
-		return nil, status.Error(codes.InvalidArgument, fmt.Sprintf("invalid value for %s: %q is not a number", r.Key, r.Value))
+		return nil, status.Errorf(codes.InvalidArgument, "invalid value for %s: %q is not a number", r.Key, r.Value)
 	}
 	_, err = a.n.cluster.Propose(ctx, &command.SetReplicas{Replicas: n})
 	return &pb.SetClusterResponse{}, adminError(err)
@@ -230,19 +232,8 @@ const announceWait = 5 * time.Second
 func (a *admin) awaitCertificates(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, announceWait)
 	defer cancel()
-	for {
-		s, changed := a.n.cluster.Watch()
-		all := true
-		for _, n := range s.Nodes {
-			all = all && n.Secrets > 0
-		}
-		if all || s.Security.Secrets == 0 {
-			return
-		}
-		select {
-		case <-changed:
-		case <-ctx.Done():
-			return
-		}
-	}
+	isSilent := func(n fsm.Node) bool { return n.Secrets == 0 }
+	_, _ = a.n.cluster.Until(ctx, func(s *cluster.State) bool { // RequireTLS checks it again
+		return s.Security.Secrets == 0 || !slices.ContainsFunc(s.Nodes, isSilent)
+	})
 }

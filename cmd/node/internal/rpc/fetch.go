@@ -3,7 +3,6 @@ package rpc
 import (
 	"context"
 	"errors"
-	"fmt"
 	"time"
 
 	"google.golang.org/grpc/codes"
@@ -31,8 +30,7 @@ func fetchError(err error) error {
 		return nil
 	}
 	code := codes.Unavailable
-	switch {
-	case errors.Is(err, chunk.ErrNotHere), errors.Is(err, chunk.ErrNoBranch):
+	if errors.Is(err, chunk.ErrNotHere) || errors.Is(err, chunk.ErrNoBranch) {
 		code = codes.NotFound
 	}
 	return status.Error(code, err.Error())
@@ -43,7 +41,7 @@ func (s *nodeService) FetchLayer(r *pb.FetchLayerRequest, out pb.NodeService_Fet
 	ctx := out.Context()
 	if p, _ := s.n.store.Progress(r.Branch); r.Branch != s.n.cluster.State().MainBranch() && p.Readable < pg.LSN(r.Hi) {
 		// What main left grows no more, but for what other nodes have.
-		return status.Error(codes.NotFound, fmt.Sprintf("node %s has lineage %d only up to %s", s.n.opt.Node, r.Branch, p.Readable))
+		return status.Errorf(codes.NotFound, "node %s has lineage %d only up to %s", s.n.opt.Node, r.Branch, p.Readable)
 	}
 	// Not for ever: another replica may be further, and main may leave the branch meanwhile.
 	wait, cancel := context.WithTimeout(ctx, fetchWait)
@@ -73,7 +71,7 @@ func (s *nodeService) FetchLayer(r *pb.FetchLayerRequest, out pb.NodeService_Fet
 func (s *nodeService) FetchSmall(r *pb.FetchSmallRequest, out pb.NodeService_FetchSmallServer) error {
 	p, ok := s.n.store.Progress(r.Branch)
 	if !ok || p.Consistent == 0 {
-		return status.Error(codes.NotFound, fmt.Sprintf("node %s has not reached a consistent state on lineage %d", s.n.opt.Node, r.Branch))
+		return status.Errorf(codes.NotFound, "node %s has not reached a consistent state on lineage %d", s.n.opt.Node, r.Branch)
 	}
 	release, err := pageapi.Hold(out.Context(), exportMemory)
 	if err != nil {

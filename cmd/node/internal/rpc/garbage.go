@@ -1,9 +1,9 @@
 package rpc
 
 import (
+	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"slices"
 	"strings"
 	"sync"
@@ -39,7 +39,7 @@ func (s *backupService) CollectGarbage(ctx context.Context, r *pb.CollectGarbage
 	case "":
 		return s.collectAll(ctx, r.DryRun)
 	}
-	return nil, status.Error(codes.InvalidArgument, fmt.Sprintf("unknown part %q", r.Part))
+	return nil, status.Errorf(codes.InvalidArgument, "unknown part %q", r.Part)
 }
 
 func (s *backupService) collectAll(ctx context.Context, dryRun bool) (*pb.CollectGarbageResponse, error) {
@@ -95,9 +95,8 @@ var errAway = errors.New("the node does not respond; it runs garbage collection 
 func (s *backupService) onLiving(ctx context.Context, id string, r *pb.CollectGarbageRequest) (*pb.CollectGarbageResponse, error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	watched := make(chan struct{})
-	go func() {
-		defer close(watched)
+	var watching sync.WaitGroup
+	watching.Go(func() {
 		for {
 			changed := s.n.cluster.MembersChanged()
 			if alive, _ := s.n.cluster.Alive(id); !alive {
@@ -110,14 +109,14 @@ func (s *backupService) onLiving(ctx context.Context, id string, r *pb.CollectGa
 			case <-changed:
 			}
 		}
-	}()
+	})
 	resp, err := s.on(ctx, id, r)
 	alive, _ := s.n.cluster.Alive(id) // a broken connection fails the call before the goroutine has run
 	if err != nil && (!alive || errors.Is(context.Cause(ctx), errAway)) {
 		err = errAway
 	}
 	cancel(nil)
-	<-watched
+	watching.Wait()
 	return resp, err
 }
 
@@ -233,13 +232,7 @@ func (s *backupService) DiskUsage(ctx context.Context, r *pb.DiskUsageRequest) (
 		resp.Relations = append(resp.Relations, &pb.RelationUsage{Relation: name, Bytes: bytes, CurrentBytes: current[name]})
 	}
 	slices.SortFunc(resp.Relations, func(a, b *pb.RelationUsage) int {
-		switch {
-		case a.Bytes > b.Bytes:
-			return -1
-		case a.Bytes < b.Bytes:
-			return 1
-		}
-		return strings.Compare(a.Relation, b.Relation)
+		return cmp.Or(cmp.Compare(b.Bytes, a.Bytes), strings.Compare(a.Relation, b.Relation))
 	})
 	if n.objects != nil {
 		for _, lineage := range n.historyOf(branch) {

@@ -42,8 +42,7 @@ func (n *Services) health(writeErr error) *pb.NodeHealth {
 	for _, s := range seen.Slots {
 		slot := &pb.SlotHealth{Name: s.Name, Lost: s.Lost(), RetainedBytes: uint64(max(s.Retained, 0))}
 		if s.SafeWALSize >= 0 {
-			safe := uint64(s.SafeWALSize)
-			slot.SafeBytes = &safe
+			slot.SafeBytes = new(uint64(s.SafeWALSize))
 		}
 		h.Slots = append(h.Slots, slot)
 	}

@@ -136,11 +136,10 @@ func addLeases(resp *pb.StatusResponse, s *fsm.State, now time.Time) {
 }
 
 func leaseError(err error) error {
-	var refused *cluster.RejectedError
-	switch {
+	switch _, refused := errors.AsType[*cluster.RejectedError](err); {
 	case err == nil:
 		return nil
-	case errors.As(err, &refused):
+	case refused:
 		return pageapi.Errorf(pageapi.OutOfWindow, "%w", err)
 	}
 	return pageapi.Errorf(pageapi.Unavailable, "%w", err)

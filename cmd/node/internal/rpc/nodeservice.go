@@ -2,7 +2,6 @@ package rpc
 
 import (
 	"context"
-	"fmt"
 	"os"
 	"slices"
 	"time"
@@ -110,7 +109,7 @@ const walMessage = 256 << 10
 func (s *nodeService) FetchWAL(r *pb.FetchWALRequest, out pb.NodeService_FetchWALServer) error {
 	spool := s.n.follow.Files.Spool(r.Branch)
 	if spool == nil || spool.Timeline() != r.Timeline {
-		return status.Error(codes.NotFound, fmt.Sprintf("node %s has no WAL of lineage %d, timeline %d", s.n.opt.Node, r.Branch, r.Timeline))
+		return status.Errorf(codes.NotFound, "node %s has no WAL of lineage %d, timeline %d", s.n.opt.Node, r.Branch, r.Timeline)
 	}
 	at := pg.LSN(r.From)
 	if first := spool.First(); first == 0 || at < first {

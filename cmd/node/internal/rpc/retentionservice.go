@@ -2,7 +2,6 @@ package rpc
 
 import (
 	"context"
-	"fmt"
 	"time"
 
 	"google.golang.org/grpc/codes"
@@ -18,7 +17,7 @@ import (
 func (s *backupService) SetRetention(ctx context.Context, r *pb.SetRetentionRequest) (*pb.SetRetentionResponse, error) {
 	const most = uint64(command.Forever / time.Second)
 	if seconds := max(r.Seconds, r.GetKeepWalSeconds()); seconds > most {
-		return nil, status.Error(codes.InvalidArgument, fmt.Sprintf("invalid retention of %d seconds: must be at most %d", seconds, most))
+		return nil, status.Errorf(codes.InvalidArgument, "invalid retention of %d seconds: must be at most %d", seconds, most)
 	}
 	c := &command.SetRetention{Retention: time.Duration(r.Seconds) * time.Second, Bytes: r.WalBytes, SameWindow: r.KeepWindow}
 	if err := s.changeKeep(c, r); err != nil {

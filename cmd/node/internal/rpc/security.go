@@ -3,7 +3,6 @@ package rpc
 import (
 	"context"
 	"errors"
-	"fmt"
 	"net"
 	"slices"
 	"strings"
@@ -28,8 +27,7 @@ func (s *Server) audit(who pki.Identity, from net.Addr, method string, err error
 		where = "this machine"
 	}
 	log := s.log
-	var denied *access.DeniedError
-	refused := errors.As(err, &denied)
+	_, refused := errors.AsType[*access.DeniedError](err)
 	if refused || err != nil && who.Role == pki.Nobody {
 		log = s.strangers
 	}
@@ -153,7 +151,7 @@ func (a *admin) IssueCertificate(ctx context.Context, r *pb.IssueCertificateRequ
 	}
 	public, err := pki.RequestedKey(r.Request)
 	if err != nil {
-		return nil, status.Error(codes.InvalidArgument, fmt.Sprintf("invalid certificate request: %v", err))
+		return nil, status.Errorf(codes.InvalidArgument, "invalid certificate request: %v", err)
 	}
 	now, life, subject := time.Now(), ordinaryLife, pki.Identity{Name: r.Name}
 	if r.Seconds > 0 {
