@@ -6,6 +6,7 @@ import (
 	"log/slog"
 	"path/filepath"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"syscall"
 	"testing"
@@ -83,16 +84,13 @@ func follow(t *testing.T, configure ...func(*Options)) *world {
 		t.Fatal(err)
 	}
 	ctx, cancel := context.WithCancel(context.Background())
-	ended := make(chan struct{})
-	go func() {
-		defer close(ended)
+	var running sync.WaitGroup
+	running.Go(func() {
 		if err := w.f.Run(ctx); !errors.Is(err, context.Canceled) {
 			t.Errorf("following ended: %v", err)
 		}
-	}()
-	changes := make(chan struct{})
-	go func() { // as a node does
-		defer close(changes)
+	})
+	running.Go(func() { // as a node does
 		for {
 			s, changed := w.cluster.Watch()
 			if err := w.f.Refresh(s); err != nil {
@@ -104,11 +102,10 @@ func follow(t *testing.T, configure ...func(*Options)) *world {
 			case <-changed:
 			}
 		}
-	}()
+	})
 	t.Cleanup(func() {
 		cancel()
-		<-ended
-		<-changes
+		running.Wait()
 		if err := errors.Join(w.store.Close(), w.cluster.Close(), peers.Close()); err != nil {
 			t.Error(err)
 		}
@@ -261,10 +258,7 @@ func TestRestoredCopies(t *testing.T) {
 	w.reads(branch, w.grow(w.wal, 1<<20))
 
 	for i, from := range []*waltest.Builder{early, late} {
-		tli, err := cluster.ProposeFor[pg.TimelineID](t.Context(), w.cluster, &command.ReserveTimeline{Branch: branch, Fork: from.End()})
-		if err != nil {
-			t.Fatal(err)
-		}
+		tli := w.reserve(from.End(), 0)
 		fork := from.End()
 		w.primary.do(func() { w.primary.leave(first, tli, from) })
 		number := branch + 1 + uint32(i)
@@ -288,10 +282,7 @@ func TestRestoredCopyWithoutWALBefore(t *testing.T) {
 	w.reads(branch, w.grow(w.wal, 3<<20))
 	segment := uint64(fork)>>20 + 1
 	begin := pg.LSN(segment << 20)
-	tli, err := cluster.ProposeFor[pg.TimelineID](t.Context(), w.cluster, &command.ReserveTimeline{Branch: branch, Fork: fork, Begin: begin})
-	if err != nil {
-		t.Fatal(err)
-	}
+	tli := w.reserve(fork, begin)
 	next := waltest.New(waltest.Options{Timeline: tli, SystemID: w.primary.system, Segment: segment})
 	w.primary.do(func() {
 		w.primary.become(wal.History{Timeline: tli, Parents: []wal.HistoryEntry{{Timeline: 1, Switch: fork}}})

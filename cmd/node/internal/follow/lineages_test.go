@@ -14,11 +14,12 @@ import (
 	"everpage/wal/pg"
 )
 
-func (w *world) reserve(t *testing.T) pg.TimelineID {
-	t.Helper()
-	tli, err := cluster.ProposeFor[pg.TimelineID](t.Context(), w.cluster, &command.ReserveTimeline{Branch: branch, Fork: w.wal.End()})
+// reserve reserves a timeline for a copy of the first lineage. begin is 0 unless the WAL before it is gone.
+func (w *world) reserve(fork, begin pg.LSN) pg.TimelineID {
+	w.t.Helper()
+	tli, err := cluster.ProposeFor[pg.TimelineID](w.t.Context(), w.cluster, &command.ReserveTimeline{Branch: branch, Fork: fork, Begin: begin})
 	if err != nil {
-		t.Fatal(err)
+		w.t.Fatal(err)
 	}
 	return tli
 }
@@ -29,7 +30,7 @@ func TestTimelineNumberUsedTwice(t *testing.T) {
 	t.Parallel()
 	w := follow(t)
 	w.reads(branch, w.grow(w.wal, 50_000))
-	early, first, tli := w.wal.Clone(), w.primary.history, w.reserve(t)
+	early, first, tli := w.wal.Clone(), w.primary.history, w.reserve(w.wal.End(), 0)
 	w.reads(branch, w.grow(w.wal, 50_000))
 	next := w.primary.promote()
 	w.primary.disconnect()
@@ -49,7 +50,7 @@ func TestHistoryFilesLeadToMain(t *testing.T) {
 	w := follow(t)
 	w.reads(branch, w.grow(w.wal, 50_000))
 	first := w.primary.history
-	unused, lower, higher := w.reserve(t), w.reserve(t), w.reserve(t)
+	unused, lower, higher := w.reserve(w.wal.End(), 0), w.reserve(w.wal.End(), 0), w.reserve(w.wal.End(), 0)
 	for i, tli := range []pg.TimelineID{higher, lower} {
 		copied := w.wal.Clone()
 		w.primary.do(func() { w.primary.leave(first, tli, copied) })

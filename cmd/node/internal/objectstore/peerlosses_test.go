@@ -46,9 +46,7 @@ func TestLossesOnAnotherNodeStopCollection(t *testing.T) {
 	pb.RegisterNodeServiceServer(server, nodeWithLosses{})
 	go func() { _ = server.Serve(l) }() // until Stop
 	defer server.Stop()
-	if _, err := c.Propose(t.Context(), &command.PutNode{ID: "n2", Name: "n2", PageAddress: l.Addr().String(), Format: fsm.Format}); err != nil {
-		t.Fatal(err)
-	}
+	propose(t, c, &command.PutNode{ID: "n2", Name: "n2", PageAddress: l.Addr().String(), Format: fsm.Format})
 	for range 60 { // on a busy machine, an answer may come too late to count
 		if err = o.checkNoLosses(t.Context()); err != nil {
 			break

@@ -26,15 +26,17 @@ func startCluster(t *testing.T, conninfo string) *cluster.Cluster {
 	}
 	t.Cleanup(func() { c.Close() })
 	attach(t, c, conninfo)
-	if _, err := c.Propose(t.Context(), &command.SetBranch{Timeline: 1, Start: 0x1000, Importer: c.ID(), Imported: true, Main: true}); err != nil {
-		t.Fatal(err)
-	}
+	propose(t, c, &command.SetBranch{Timeline: 1, Start: 0x1000, Importer: c.ID(), Imported: true, Main: true})
 	return c
 }
 
 func attach(t *testing.T, c *cluster.Cluster, conninfo string) {
 	t.Helper()
-	cmd := &command.Attach{Conninfo: conninfo, SystemIdentifier: 5, Major: 15, WALSegmentSize: 1 << 24, Importer: c.ID()}
+	propose(t, c, &command.Attach{Conninfo: conninfo, SystemIdentifier: 5, Major: 15, WALSegmentSize: 1 << 24, Importer: c.ID()})
+}
+
+func propose(t *testing.T, c *cluster.Cluster, cmd command.Command) {
+	t.Helper()
 	if _, err := c.Propose(t.Context(), cmd); err != nil {
 		t.Fatal(err)
 	}

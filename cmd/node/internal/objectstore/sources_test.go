@@ -18,13 +18,9 @@ func TestPurgeWithoutObjectStore(t *testing.T) {
 	c := startCluster(t, "host=primary")
 	for _, add := range []*command.AddSource{{Name: "gone", ID: "1", Purging: true}, {Name: "removed", ID: "2"}} {
 		add.Hosts = []string{c.ID()}
-		if _, err := c.Propose(t.Context(), add); err != nil {
-			t.Fatal(err)
-		}
+		propose(t, c, add)
 	}
-	if _, err := c.Source("2").Propose(t.Context(), &command.RemoveSource{}); err != nil {
-		t.Fatal(err)
-	}
+	propose(t, c.Source("2"), &command.RemoveSource{})
 	ctx, stop := context.WithCancel(t.Context())
 	done := make(chan error)
 	go func() { done <- PurgeSources(ctx, c, nil, nil, slog.New(slog.DiscardHandler)) }()

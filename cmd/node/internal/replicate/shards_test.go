@@ -1,6 +1,8 @@
 package replicate
 
 import (
+	"slices"
+
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"context"
@@ -72,13 +74,8 @@ func TestWhatIsElsewhereIsDropped(t *testing.T) {
 	}
 	owned := func(shard placement.Shard) bool { return store.Coverage(1, shard).Owned }
 	all := func() []placement.Shard { return c.State().Owned(c.ID()) }
-	without := func(shard placement.Shard) (out []placement.Shard) {
-		for _, k := range all() {
-			if k != shard {
-				out = append(out, k)
-			}
-		}
-		return out
+	without := func(shard placement.Shard) []placement.Shard {
+		return slices.DeleteFunc(all(), func(k placement.Shard) bool { return k == shard })
 	}
 
 	propose(&command.PutNode{ID: "other", Name: "n2", PageAddress: "h:2", Format: fsm.Format})

@@ -6,11 +6,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cockroachdb/pebble/v2/vfs"
-
 	"everpage/chunk"
 	"everpage/cluster/fsm"
-	"everpage/redo"
 	"everpage/wal/pg"
 )
 
@@ -25,20 +22,12 @@ func TestImportIsKeptForOnePeriod(t *testing.T) {
 
 // The page store's pins follow the leases. A state that is out of date takes none away, and brings none back.
 func TestPinsFollowLeases(t *testing.T) {
-	must := func(err error) {
-		t.Helper()
-		if err != nil {
-			t.Fatal(err)
-		}
-	}
-	store, err := chunk.Open(chunk.Options{Dir: "store", FS: vfs.NewMem(), Redoer: redo.Redoer{Major: 15}, ReserveBytes: -1})
-	must(err)
-	defer store.Close()
+	store := newStore(t)
 	w, err := store.Writer(1)
-	must(err)
-	must(w.Commit(chunk.Progress{Start: 10, Consistent: 10, Readable: 100, Resume: 100}))
+	must(t, err)
+	must(t, w.Commit(chunk.Progress{Start: 10, Consistent: 10, Readable: 100, Resume: 100}))
 	w.Close()
-	must(store.Flush())
+	must(t, store.Flush())
 	r := New(Options{Store: store, Log: slog.New(slog.DiscardHandler)})
 	for _, c := range []struct {
 		what         string
@@ -56,11 +45,11 @@ func TestPinsFollowLeases(t *testing.T) {
 		for _, at := range c.leases {
 			s.Leases = append(s.Leases, fsm.Lease{Branch: 1, LSN: at, Moment: true})
 		}
-		must(r.take(s, 1))
+		must(t, r.take(s, 1))
 		if p, _ := store.Progress(1); p.Horizon != 50 || !slices.Equal(p.Pins, c.pins) || r.worthPass(1) != c.pass {
 			t.Fatalf("%s: horizon %s, pins %v, worth a pass: %v", c.what, p.Horizon, p.Pins, r.worthPass(1))
 		}
 		_, err := r.pass(t.Context(), 1, chunk.CollectOptions{})
-		must(err)
+		must(t, err)
 	}
 }

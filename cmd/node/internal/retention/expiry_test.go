@@ -18,14 +18,24 @@ import (
 
 const oneDay = 24 * time.Hour
 
-// restoredHistory has commits on the days 1 and 2 in lineage 1, and on the days 10 and 20 in lineage 2, which forks
-// between the first two. The commit of day n ends at LSN 1000*n.
-func restoredHistory(t *testing.T) (r *Retention, s *fsm.State, newest time.Time) {
-	store, err := chunk.Open(chunk.Options{Dir: "store", FS: vfs.NewMem(), Redoer: redo.Redoer{Major: 15}, ReserveBytes: -1})
+func must(t *testing.T, err error) {
+	t.Helper()
 	if err != nil {
 		t.Fatal(err)
 	}
+}
+
+func newStore(t *testing.T) *chunk.Store {
+	store, err := chunk.Open(chunk.Options{Dir: "store", FS: vfs.NewMem(), Redoer: redo.Redoer{Major: 15}, ReserveBytes: -1})
+	must(t, err)
 	t.Cleanup(func() { store.Close() })
+	return store
+}
+
+// restoredHistory has commits on the days 1 and 2 in lineage 1, and on the days 10 and 20 in lineage 2, which forks
+// between the first two. The commit of day n ends at LSN 1000*n.
+func restoredHistory(t *testing.T) (r *Retention, s *fsm.State, newest time.Time) {
+	store := newStore(t)
 	write := func(lineage uint32, days ...int) error {
 		w, err := store.Writer(lineage)
 		if err != nil {

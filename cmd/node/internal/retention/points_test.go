@@ -9,8 +9,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/cockroachdb/pebble/v2/vfs"
-
 	"everpage/chunk"
 	"everpage/cluster/command"
 	"everpage/cluster/fsm"
@@ -20,17 +18,9 @@ import (
 )
 
 func TestDuePoints(t *testing.T) {
-	must := func(err error) {
-		t.Helper()
-		if err != nil {
-			t.Fatal(err)
-		}
-	}
-	store, err := chunk.Open(chunk.Options{Dir: "store", FS: vfs.NewMem(), Redoer: redo.Redoer{Major: 15}, ReserveBytes: -1})
-	must(err)
-	defer store.Close()
+	store := newStore(t)
 	w, err := store.Writer(1)
-	must(err)
+	must(t, err)
 	defer w.Close()
 	// Commit i lies from 1000*i to 1000*i+40. Berlin is an hour ahead of UTC.
 	for i, text := range []string{
@@ -40,11 +30,11 @@ func TestDuePoints(t *testing.T) {
 	} {
 		if i > 0 {
 			at, err := time.Parse(time.RFC3339Nano, text)
-			must(err)
-			must(w.Transaction(redo.TransactionEnd{Commit: true, XID: uint32(700 + i), Time: pg.TimestampOf(at)}, pg.LSN(1000*i), pg.LSN(1000*i+40)))
+			must(t, err)
+			must(t, w.Transaction(redo.TransactionEnd{Commit: true, XID: uint32(700 + i), Time: pg.TimestampOf(at)}, pg.LSN(1000*i), pg.LSN(1000*i+40)))
 		}
 	}
-	must(w.Commit(chunk.Progress{Start: 400, Consistent: 500, Readable: 9000, Resume: 9000}))
+	must(t, w.Commit(chunk.Progress{Start: 400, Consistent: 500, Readable: 9000, Resume: 9000}))
 
 	// Over an idle week the horizon stands just above the point, and the same state can be kept again.
 	r, kept := New(Options{Store: store}), command.Point{Name: "daily-2026-02-01", Branch: 1, LSN: 6040}
@@ -107,30 +97,22 @@ func TestDaysEndWhereTheDateChanges(t *testing.T) {
 }
 
 func TestPointsAcrossClockJumps(t *testing.T) {
-	must := func(err error) {
-		t.Helper()
-		if err != nil {
-			t.Fatal(err)
-		}
-	}
 	parse := func(text string) pg.Timestamp {
 		at, err := time.Parse("2006-01-02 15", text)
-		must(err)
+		must(t, err)
 		return pg.TimestampOf(at)
 	}
-	store, err := chunk.Open(chunk.Options{Dir: "store", FS: vfs.NewMem(), Redoer: redo.Redoer{Major: 15}, ReserveBytes: -1})
-	must(err)
-	defer store.Close()
+	store := newStore(t)
 	w, err := store.Writer(1)
-	must(err)
+	must(t, err)
 	defer w.Close()
 	for i, text := range []string{
 		"2025-03-01 10", "2199-01-01 23", "2199-01-02 01", "2025-03-01 15", "2025-03-02 10", "2001-01-01 00", "2025-03-02 15", "2025-03-03 10",
 	} {
 		start := pg.LSN(1000 * (i + 1))
-		must(w.Transaction(redo.TransactionEnd{Commit: true, XID: uint32(700 + i), Time: parse(text)}, start, start+40))
+		must(t, w.Transaction(redo.TransactionEnd{Commit: true, XID: uint32(700 + i), Time: parse(text)}, start, start+40))
 	}
-	must(w.Commit(chunk.Progress{Start: 400, Consistent: 500, Readable: 9000, Resume: 9000}))
+	must(t, w.Commit(chunk.Progress{Start: 400, Consistent: 500, Readable: 9000, Resume: 9000}))
 	r := New(Options{Store: store})
 	s := &fsm.State{Main: 1, Branches: []fsm.Branch{{Number: 1}}, Keep: command.Keep{Daily: 9}}
 	want := []command.Point{
@@ -143,7 +125,7 @@ func TestPointsAcrossClockJumps(t *testing.T) {
 
 	// After the node's own clock has jumped from the first of these days, none has ended yet, and the horizon waits.
 	journal := filepath.Join(t.TempDir(), "arrivals.json")
-	must(os.WriteFile(journal, []byte(`{"Wall": "2025-03-01T16:00:00Z"}`), 0o600))
+	must(t, os.WriteFile(journal, []byte(`{"Wall": "2025-03-01T16:00:00Z"}`), 0o600))
 	jumped := New(Options{Store: store, Journal: clocks.OpenJournal(journal)})
 	s.RetentionBytes = 1
 	if due, err := jumped.duePoints(s, command.Daily); err != nil || len(due) > 0 {

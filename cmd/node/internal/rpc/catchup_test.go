@@ -19,17 +19,28 @@ import (
 	"everpage/wal/pg"
 )
 
-func TestSilentNodeMayHaveTheLatestCommits(t *testing.T) {
-	peers, log := peer.New(&link.Dialer{}), slog.New(slog.DiscardHandler)
-	defer peers.Close()
-	c, err := cluster.Start(t.Context(), cluster.Config{
-		Dir: t.TempDir(), Name: "n1", Cluster: "c", Page: "127.0.0.1:" + pgtest.ClosedPort(), Raft: "127.0.0.1:0", Gossip: "127.0.0.1:0",
-		Shards: 1, SegmentBlocks: pg.SegmentBlocks, Peers: peers, Logger: log, FastGossip: true,
-	})
+func must(t *testing.T, err error) {
+	t.Helper()
 	if err != nil {
 		t.Fatal(err)
 	}
+}
+
+// startCluster starts a cluster of one node.
+func startCluster(t *testing.T, peers *peer.Peers) *cluster.Cluster {
+	c, err := cluster.Start(t.Context(), cluster.Config{
+		Dir: t.TempDir(), Name: "n1", Cluster: "c", Page: "127.0.0.1:" + pgtest.ClosedPort(), Raft: "127.0.0.1:0", Gossip: "127.0.0.1:0",
+		Shards: 1, SegmentBlocks: pg.SegmentBlocks, Peers: peers, Logger: slog.New(slog.DiscardHandler), FastGossip: true,
+	})
+	must(t, err)
 	t.Cleanup(func() { c.Close() })
+	return c
+}
+
+func TestSilentNodeMayHaveTheLatestCommits(t *testing.T) {
+	peers, log := peer.New(&link.Dialer{}), slog.New(slog.DiscardHandler)
+	defer peers.Close()
+	c := startCluster(t, peers)
 	p := testPages(t, chunk.Progress{Start: 100, Consistent: 100, Readable: 200, Resume: 200})
 	follower, err := follow.New(follow.Options{Node: "n1", SlotOwner: "c", Data: t.TempDir(), Cluster: c, Store: p.store, Peers: peers, Log: log})
 	if err != nil {

@@ -2,49 +2,34 @@ package rpc
 
 import (
 	"encoding/json"
-	"log/slog"
 	"os"
 	"path/filepath"
 	"slices"
 	"testing"
 	"time"
 
-	"everpage/cluster"
 	"everpage/cluster/command"
 	"everpage/cluster/link"
 	"everpage/cmd/node/internal/clocks"
 	"everpage/cmd/node/internal/peer"
-	"everpage/deploy/test/pgtest"
-	"everpage/wal/pg"
 )
 
 func TestRevocationOutlastsAClockJump(t *testing.T) {
-	must := func(err error) {
-		t.Helper()
-		if err != nil {
-			t.Fatal(err)
-		}
-	}
-	c, err := cluster.Start(t.Context(), cluster.Config{
-		Dir: t.TempDir(), Name: "n1", Cluster: "c", Page: "127.0.0.1:" + pgtest.ClosedPort(), Raft: "127.0.0.1:0", Gossip: "127.0.0.1:0",
-		Shards: 1, SegmentBlocks: pg.SegmentBlocks, Peers: peer.New(&link.Dialer{}), Logger: slog.New(slog.DiscardHandler), FastGossip: true,
-	})
-	must(err)
-	defer c.Close()
+	c := startCluster(t, peer.New(&link.Dialer{}))
 
 	// The journal was saved at the true time, and the clock is now a year ahead of that.
 	trueTime := time.Now().AddDate(-1, 0, 0)
 	text, err := json.Marshal(struct{ Wall time.Time }{trueTime})
-	must(err)
+	must(t, err)
 	path := filepath.Join(t.TempDir(), "journal")
-	must(os.WriteFile(path, text, 0o600))
+	must(t, os.WriteFile(path, text, 0o600))
 	n := &Services{cluster: c, opt: Options{Journal: clocks.OpenJournal(path)}}
 
 	expired := command.Certificate{Serial: "1", Expires: trueTime.AddDate(0, 0, -1).Unix()}
 	revoked := command.Certificate{Serial: "2", Expires: trueTime.AddDate(0, 0, 1).Unix(), Revoked: true}
 	issued := command.Certificate{Serial: "3", Expires: trueTime.AddDate(2, 0, 0).Unix()}
 	for _, certificate := range []command.Certificate{expired, revoked, issued} {
-		must(n.recordCertificate(t.Context(), certificate))
+		must(t, n.recordCertificate(t.Context(), certificate))
 	}
 	got, want := c.State().Security.Certificates, []command.Certificate{revoked, issued}
 	if !slices.Equal(got, want) {
