@@ -12,9 +12,7 @@ import (
 func TestAccountOfANode(t *testing.T) {
 	here, elsewhere := "127.0.0.1:"+rand.Text(), "192.0.2.1:5430"
 	listeners, err := link.ListenLocal(nil, here)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	defer listeners[0].Close()
 	own, other := Account{Name: "own", UID: os.Geteuid()}, Account{Name: "other", UID: os.Geteuid() + 1}
 	for _, c := range []struct {

@@ -20,6 +20,13 @@ import (
 	"everpage/wal/pg"
 )
 
+func must(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
 // says fails unless an error has all of the texts.
 func says(t *testing.T, err error, texts ...string) {
 	t.Helper()
@@ -41,9 +48,7 @@ func TestMissingPrograms(t *testing.T) {
 	dir := t.TempDir()
 	for _, file := range []string{"bin/postgres", "lib/plpgsql.so", "lib/pg_stat_statements.so"} {
 		path := filepath.Join(dir, file)
-		if err := errors.Join(os.MkdirAll(filepath.Dir(path), 0o755), os.WriteFile(path, []byte("#!/bin/sh\necho 'postgres (PostgreSQL) 16.4'\n"), 0o755)); err != nil {
-			t.Fatal(err)
-		}
+		must(t, errors.Join(os.MkdirAll(filepath.Dir(path), 0o755), os.WriteFile(path, []byte("#!/bin/sh\necho 'postgres (PostgreSQL) 16.4'\n"), 0o755)))
 	}
 	bin := filepath.Join(dir, "bin")
 	_, err = FindServer(t.Context(), 15, bin)
@@ -67,9 +72,7 @@ func TestMissingPrograms(t *testing.T) {
 
 func TestPortInUse(t *testing.T) {
 	l, err := net.Listen("tcp4", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	defer l.Close()
 	port := l.Addr().(*net.TCPAddr).Port
 	_, err = listen(port)
@@ -81,13 +84,9 @@ func TestUnfinished(t *testing.T) {
 	h := Home(t.TempDir())
 	c := NewClient(h, "/nonexistent")
 	for _, left := range [][]byte{nil, {}, make([]byte, 100)} {
-		if err := os.MkdirAll(h.data("a"), 0o700); err != nil {
-			t.Fatal(err)
-		}
+		must(t, os.MkdirAll(h.data("a"), 0o700))
 		if left != nil {
-			if err := os.WriteFile(h.spec("a"), left, 0o600); err != nil {
-				t.Fatal(err)
-			}
+			must(t, os.WriteFile(h.spec("a"), left, 0o600))
 		}
 		_, err := h.Get("a")
 		says(t, err, "not finished", "clone rm a")
@@ -124,9 +123,7 @@ func TestUnused(t *testing.T) {
 func TestCloneOfARunningCommandIsKept(t *testing.T) {
 	k := &keeper{home: Home(t.TempDir()), clone: &Clone{kindFields: KindPrivate.fields()}, used: time.Now().Add(-time.Hour)}
 	lock, err := lockInUse(k.home, k.name)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	defer lock.Close()
 	if k.unused(t.Context()) {
 		t.Error("it has expired")
@@ -140,9 +137,7 @@ func TestDirectoriesOfServers(t *testing.T) {
 	before := syscall.Umask(0o077)
 	err := h.makeDirs("a", Account{UID: os.Geteuid(), GID: os.Getegid()})
 	syscall.Umask(before)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	for dir, want := range map[string]fs.FileMode{above: 0o711, string(h): 0o711, h.dir("a"): 0o711, h.sockets("a"): 0o700, h.data("a"): 0o700} {
 		if info, err := os.Stat(dir); err != nil || info.Mode().Perm() != want {
 			t.Errorf("%s: %v, %v, want %v", dir, info.Mode(), err, want)
@@ -182,9 +177,7 @@ func TestUnsorted(t *testing.T) {
 				"create index partial on t(u) where w < 'a'", "create index by_row on t(((u, w) < (u, 'a')))", "create index known on t(u) where w is null",
 				"update pg_collation set collversion = 'older' where collname = 'odd'")
 			conn, err := s.Conn(t.Context(), "postgres")
-			if err != nil {
-				t.Fatal(err)
-			}
+			must(t, err)
 			defer conn.Close(t.Context())
 			indexes, _, err := judgeIndexes(t.Context(), conn.PgConn(), pg.Major(major), sortorder.Record{})
 			var names []string
@@ -215,9 +208,7 @@ func TestSocketPaths(t *testing.T) {
 // Of a mistake in a configuration file the server's last line only says that there is one.
 func TestLastLines(t *testing.T) {
 	log := filepath.Join(t.TempDir(), "log")
-	if err := os.WriteFile(log, []byte("x LOG:  invalid value for parameter \"TimeZone\": \"US/Old\"\nx FATAL:  configuration file \"/c\" contains errors\n"), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.WriteFile(log, []byte("x LOG:  invalid value for parameter \"TimeZone\": \"US/Old\"\nx FATAL:  configuration file \"/c\" contains errors\n"), 0o600))
 	says(t, errors.New(postmaster.LastLines(log)), "/c", "US/Old")
 }
 

@@ -16,9 +16,7 @@ import (
 func TestNeedsOfTablespaces(t *testing.T) {
 	h, c := Home(t.TempDir()), &Clone{Name: "a"}
 	dir := filepath.Join(h.data("a"), "pg_tblspc")
-	if err := errors.Join(os.MkdirAll(filepath.Join(dir, "16384"), 0o700), os.Symlink("/srv/fast", filepath.Join(dir, "16385"))); err != nil {
-		t.Fatal(err)
-	}
+	must(t, errors.Join(os.MkdirAll(filepath.Join(dir, "16384"), 0o700), os.Symlink("/srv/fast", filepath.Join(dir, "16385"))))
 	if got, err := c.needs(h); err != nil || !reflect.DeepEqual(got, Allowed{Write: []string{"/srv/fast"}}) {
 		t.Errorf("%+v, error: %v", got, err)
 	}
@@ -49,9 +47,7 @@ func TestStandbyNeeds(t *testing.T) {
 func TestAllowedPaths(t *testing.T) {
 	dir := t.TempDir()
 	h := Home(filepath.Join(dir, "clones"))
-	if err := errors.Join(os.MkdirAll(h.dir("a"), 0o700), os.Symlink(string(h), filepath.Join(dir, "link"))); err != nil {
-		t.Fatal(err)
-	}
+	must(t, errors.Join(os.MkdirAll(h.dir("a"), 0o700), os.Symlink(string(h), filepath.Join(dir, "link"))))
 	for path, text := range map[string]string{"/": "overlaps", dir: "overlaps", h.dir("a"): "overlaps", dir + "/link": "overlaps", dir + "/none": "no such file", "": "requires a path"} {
 		_, err := Allowed{Write: []string{path}}.checked(h)
 		says(t, err, "--allow-write", text)
@@ -62,14 +58,10 @@ func TestAllowedPaths(t *testing.T) {
 func TestServersWithinSoftware(t *testing.T) {
 	lib, err := filepath.EvalSymlinks(t.TempDir())
 	data, socket := filepath.Join(lib, "data"), filepath.Join(lib, "s")
-	if err := errors.Join(err, os.Mkdir(data, 0o700), os.WriteFile(filepath.Join(data, "postmaster.pid"), nil, 0o600)); err != nil {
-		t.Fatal(err)
-	}
+	must(t, errors.Join(err, os.Mkdir(data, 0o700), os.WriteFile(filepath.Join(data, "postmaster.pid"), nil, 0o600)))
 	t.Chdir(data)
 	l, err := net.Listen("unix", socket)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	defer l.Close()
 	if got := serversWithin([]string{lib}); !slices.Equal(got, []string{data, socket}) {
 		t.Errorf("%q", got)
@@ -118,12 +110,8 @@ func TestOutdatedSupervisorIsEnded(t *testing.T) {
 	h := Home(t.TempDir())
 	old := exec.CommandContext(t.Context(), os.Args[0], "outdated-supervisor", h.control())
 	out, err := old.StdoutPipe()
-	if err := errors.Join(err, old.Start()); err != nil {
-		t.Fatal(err)
-	}
+	must(t, errors.Join(err, old.Start()))
 	_, _ = out.Read(make([]byte, 1)) // until it listens
-	if err := NewClient(h, "/nonexistent").replaceOutdated(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	must(t, NewClient(h, "/nonexistent").replaceOutdated(t.Context()))
 	says(t, old.Wait(), "terminated")
 }

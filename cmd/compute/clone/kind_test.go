@@ -11,9 +11,7 @@ func TestKindsOfEarlierReleases(t *testing.T) {
 		`{"once": true}`: KindPrivate, `{"writer": true}`: KindWriter, `{"dir": "/srv/main"}`: KindRestore,
 	} {
 		var c Clone
-		if err := json.Unmarshal([]byte(stored), &c); err != nil {
-			t.Fatal(err)
-		}
+		must(t, json.Unmarshal([]byte(stored), &c))
 		if c.Kind() != want || c.kindFields != want.fields() {
 			t.Errorf("%s has kind %d, want %d", stored, c.Kind(), want)
 		}

@@ -15,18 +15,14 @@ func storeClone(t *testing.T, fields string) Home {
 	t.Helper()
 	h := Home(t.TempDir())
 	err := h.makeDirs("a", Account{UID: os.Geteuid(), GID: os.Getegid()})
-	if err := errors.Join(err, os.WriteFile(h.spec("a"), []byte(`{"name": "a", `+fields+`}`), 0o600)); err != nil {
-		t.Fatal(err)
-	}
+	must(t, errors.Join(err, os.WriteFile(h.spec("a"), []byte(`{"name": "a", `+fields+`}`), 0o600)))
 	return h
 }
 
 func keeperOf(t *testing.T, h Home, program string) *keeper {
 	t.Helper()
 	c, err := h.Get("a")
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	return newKeeper(h, c, program, slog.New(slog.DiscardHandler))
 }
 
@@ -99,15 +95,11 @@ func TestTransitionsAreStored(t *testing.T) {
 func TestTransitionsWithoutWrites(t *testing.T) {
 	h := storeClone(t, `"unsorted": null`)
 	k := keeperOf(t, h, "")
-	if err := errors.Join(os.Remove(h.spec("a")), os.Mkdir(h.spec("a"), 0o700)); err != nil {
-		t.Fatal(err)
-	}
+	must(t, errors.Join(os.Remove(h.spec("a")), os.Mkdir(h.spec("a"), 0o700)))
 	if err := k.enter(Ready, nil); err == nil || k.phase != Unchecked || k.clone.Phase != Unchecked {
 		t.Errorf("phase %s, stored phase %s; error: %v", k.phase, k.clone.Phase, err)
 	}
-	if err := k.enter(phaseFailed, nil); err != nil {
-		t.Fatal(err)
-	}
+	must(t, k.enter(phaseFailed, nil))
 	full := errors.New("the disk is full")
 	if err := k.handle(t.Context(), request{verb: halt, why: full}); err == nil || k.phase != phaseStopped || !errors.Is(k.problem, full) {
 		t.Errorf("phase %s, problem %v; error: %v", k.phase, k.problem, err)
@@ -123,9 +115,7 @@ func supervise(t *testing.T, h Home, program string) (*Supervisor, *keeper) {
 	s := &Supervisor{home: h, program: program, log: slog.New(slog.DiscardHandler), keepers: map[string]*keeper{}}
 	t.Cleanup(s.running.Wait)
 	k, err := s.keeper(t.Context(), "a")
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	return s, k
 }
 
@@ -144,27 +134,21 @@ func TestTornCloneIsDeleted(t *testing.T) {
 func mountProgram(t *testing.T, script string) string {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "mount")
-	if err := os.WriteFile(path, []byte("#!/bin/sh\n"+script+"\n"), 0o700); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.WriteFile(path, []byte("#!/bin/sh\n"+script+"\n"), 0o700))
 	return path
 }
 
 func TestStopAndRemoveInterruptAStart(t *testing.T) {
 	h := storeClone(t, `"mounted": true, "phase": "ready"`)
 	s, k := supervise(t, h, mountProgram(t, "exec sleep 3600"))
-	if err := k.submit(t.Context(), request{verb: stop}); err != nil {
-		t.Fatal(err)
-	}
+	must(t, k.submit(t.Context(), request{verb: stop}))
 	if p, err := h.getProcesses("a"); err != nil || p.Mount != nil || k.tell(false).State != Stopped {
 		t.Errorf("after stop: %+v, state %s; error: %v", p, k.tell(false).State, err)
 	}
 
 	answer := make(chan error, 1)
 	k.requests <- request{verb: start, answer: answer}
-	if err := k.submit(t.Context(), request{verb: remove}); err != nil {
-		t.Fatal(err)
-	}
+	must(t, k.submit(t.Context(), request{verb: remove}))
 	if err := <-answer; !errors.Is(err, errInterrupted) {
 		t.Errorf("start: %v", err)
 	}

@@ -26,9 +26,7 @@ func TestPresentSettings(t *testing.T) {
 		"postgresql.auto.conf": "b = '3'\nc = 3\n",
 		"postmaster.opts":      `postgres "-c" "c=4" "--wal-keep-size=5"`,
 	} {
-		if err := os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600); err != nil {
-			t.Fatal(err)
-		}
+		must(t, os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600))
 	}
 	s, err := presentSettings(dir)
 	if err != nil || s["a"]+s["b"]+s["c"]+s["wal_keep_size"] != "2345" {
@@ -51,13 +49,9 @@ func TestResizeRefusals(t *testing.T) {
 func TestRaiseOnlyWarnsOfWALSettings(t *testing.T) {
 	h, c := storeRestore(t)
 	for _, name := range []string{"postgresql.conf", "postgresql.auto.conf"} {
-		if err := os.WriteFile(filepath.Join(OverlayOf(c.Dir), name), []byte("max_wal_size = 1GB\n"), 0o600); err != nil {
-			t.Fatal(err)
-		}
+		must(t, os.WriteFile(filepath.Join(OverlayOf(c.Dir), name), []byte("max_wal_size = 1GB\n"), 0o600))
 	}
-	if err := (MountStatus{LimitBytes: 96 << 20}).Write(h.data(c.Name)); err != nil {
-		t.Fatal(err)
-	}
+	must(t, (MountStatus{LimitBytes: 96 << 20}).Write(h.data(c.Name)))
 	var warnings strings.Builder
 	err := h.checkResize(t.Context(), c, 96<<20, 200<<20, &warnings)
 	if err != nil || !strings.Contains(warnings.String(), "max_wal_size = '34MB'; SELECT") {

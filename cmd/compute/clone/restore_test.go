@@ -13,9 +13,7 @@ import (
 
 func putFileIn(t *testing.T, dir string) {
 	t.Helper()
-	if err := errors.Join(os.MkdirAll(dir, 0o700), os.WriteFile(filepath.Join(dir, "PG_VERSION"), nil, 0o600)); err != nil {
-		t.Fatal(err)
-	}
+	must(t, errors.Join(os.MkdirAll(dir, 0o700), os.WriteFile(filepath.Join(dir, "PG_VERSION"), nil, 0o600)))
 }
 
 // storeRestore records a restore with a tablespace. It has no files, and nothing is mounted.
@@ -25,9 +23,7 @@ func storeRestore(t *testing.T) (Home, *Clone) {
 	c := Restore{Dir: t.TempDir(), Account: Account{UID: os.Geteuid(), GID: os.Getegid()}}.entry()
 	c.Tablespaces = []string{t.TempDir()}
 	err := errors.Join(os.MkdirAll(filepath.Join(OverlayOf(c.Dir), ".everpage"), 0o700), h.makeDirs(c.Name, c.Account), h.putEntry(c))
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	return h, c
 }
 
@@ -43,9 +39,7 @@ func TestMountHidesNoFiles(t *testing.T) {
 
 func TestOverlayCannotReplaceALink(t *testing.T) {
 	link := filepath.Join(t.TempDir(), "link")
-	if err := os.Symlink(t.TempDir(), link); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.Symlink(t.TempDir(), link))
 	says(t, checkRenamable(link), "is a mount point or a link")
 }
 

@@ -28,10 +28,3 @@ func TestExitedPostmasterIsFoundUntilItIsReaped(t *testing.T) {
 	}
 	_ = postmaster.Wait() // it was killed
 }
-
-func must(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}

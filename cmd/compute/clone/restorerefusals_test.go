@@ -18,18 +18,14 @@ func TestLeftoverOverlayIsNotReused(t *testing.T) {
 	}
 	client := &Client{home: Home(t.TempDir())}
 	dir := filepath.Join(t.TempDir(), "data")
-	if err := client.CheckRestore(dir); err != nil {
-		t.Fatal(err)
-	}
+	must(t, client.CheckRestore(dir))
 	putFileIn(t, OverlayOf(dir))
 	says(t, client.CheckRestore(dir), OverlayOf(dir)+" is not empty")
 }
 
 func TestRestoreWithoutItsOverlayIsNotMounted(t *testing.T) {
 	h, c := storeRestore(t)
-	if err := os.RemoveAll(OverlayOf(c.Dir)); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.RemoveAll(OverlayOf(c.Dir)))
 	k := newKeeper(h, c, "", slog.New(slog.DiscardHandler))
 	says(t, k.startRestore(t.Context(), t.Context()), "its data is not in "+OverlayOf(c.Dir))
 
@@ -40,9 +36,7 @@ func TestRestoreWithoutItsOverlayIsNotMounted(t *testing.T) {
 
 func TestRestoreMustFitItsDisk(t *testing.T) {
 	tree, err := datadir.Plan(t.Context(), emptyCluster{}, datadir.Options{At: 0x2001000, Timeline: 2})
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	for _, c := range []struct {
 		name       string
 		disk       int64

@@ -10,17 +10,11 @@ import (
 func TestSourceOfClone(t *testing.T) {
 	for _, c := range []struct{ described, stored, want string }{{"", "", "default"}, {"billing", "", "billing"}, {"", "billing", "billing"}} {
 		dir, clone := t.TempDir(), &Clone{Source: c.described, Branch: 1, LSN: 8}
-		if err := (Source{Name: c.stored, Branch: 1, LSN: 8, Named: []string{"127.0.0.1:1"}}).write(dir); err != nil {
-			t.Fatal(err)
-		}
+		must(t, (Source{Name: c.stored, Branch: 1, LSN: 8, Named: []string{"127.0.0.1:1"}}).write(dir))
 		s, err := clone.firstSource().reload(dir)
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		client, err := s.connect()
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		if client.Close(); client.Source() != c.want {
 			t.Errorf("%+v: the client reads %q", c, client.Source())
 		}

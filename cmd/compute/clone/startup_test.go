@@ -11,13 +11,8 @@ import (
 func TestMountRunsOnlyIfRecorded(t *testing.T) {
 	h := Home(t.TempDir())
 	obstacle := h.processes("a") + ".new"
-	if err := os.MkdirAll(filepath.Join(obstacle, "contents"), 0o700); err != nil {
-		t.Fatal(err)
-	}
-	program := filepath.Join(t.TempDir(), "mount")
-	if err := os.WriteFile(program, []byte("#!/bin/sh\nexec sleep 600\n"), 0o700); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.MkdirAll(filepath.Join(obstacle, "contents"), 0o700))
+	program := mountProgram(t, "exec sleep 600")
 	k := newKeeper(h, &Clone{Name: "a"}, program, slog.New(slog.DiscardHandler))
 	t.Cleanup(func() {
 		k.Mount.Kill()
@@ -31,12 +26,8 @@ func TestMountRunsOnlyIfRecorded(t *testing.T) {
 		t.Fatal("a mount runs that is not recorded")
 	}
 
-	if err := os.RemoveAll(obstacle); err != nil {
-		t.Fatal(err)
-	}
-	if err := k.launchMount(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.RemoveAll(obstacle))
+	must(t, k.launchMount(t.Context()))
 	recorded, err := h.getProcesses("a")
 	if err != nil || !recorded.Mount.Alive() {
 		t.Errorf("the recorded mount %+v does not run: %v", recorded.Mount, err)

@@ -16,6 +16,15 @@ import (
 // harmless are the findings that these scripts may have.
 var harmless = []string{Unmasked, "public.t", "public.u"}
 
+func configOf(t *testing.T, s *pgtest.Server, database string) *pgconn.Config {
+	t.Helper()
+	config, err := pgconn.ParseConfig(s.URI(database))
+	if err != nil {
+		t.Fatal(err)
+	}
+	return config
+}
+
 func TestRun_Slow(t *testing.T) {
 	const (
 		major   = 18
@@ -58,10 +67,7 @@ func TestRun_Slow(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			db := fmt.Sprint("d", i)
 			s.MustSQL(t, "postgres", "create database "+db)
-			config, err := pgconn.ParseConfig(s.URI(db))
-			if err != nil {
-				t.Fatal(err)
-			}
+			config := configOf(t, s, db)
 			reader, err := pgconn.ConnectConfig(t.Context(), config)
 			if err != nil {
 				t.Fatal(err)
@@ -92,10 +98,7 @@ func TestRun_Slow(t *testing.T) {
 }
 
 func TestScriptForPsqlIsExplained(t *testing.T) {
-	config, err := pgconn.ParseConfig(pgtest.New(t, pgtest.Config{}).URI("postgres"))
-	if err != nil {
-		t.Fatal(err)
-	}
+	config := configOf(t, pgtest.New(t, pgtest.Config{}), "postgres")
 	for script, want := range map[string]string{
 		"COPY public.t (id) FROM stdin;\n1\n\\.\n": "rows of COPY FROM stdin",
 		"\\restrict key\nSELECT 1":                 "backslash commands",
@@ -112,10 +115,7 @@ func TestChangedTablesAreNoted(t *testing.T) {
 	s := pgtest.New(t, pgtest.Config{Major: major})
 	s.MustSQL(t, "postgres", "create table t as select 1 as a", `create table "Dropped" ()`, "create table emptied as table t", "create unlogged table u ()",
 		"create table p (a int) partition by list (a)", "create table p1 partition of p default", "insert into p values (1)")
-	config, err := pgconn.ParseConfig(s.URI("postgres"))
-	if err != nil {
-		t.Fatal(err)
-	}
+	config := configOf(t, s, "postgres")
 	config.RuntimeParams = session.Params(major)
 	for _, c := range []struct{ script, want string }{
 		{"update t set a = 2 where false; create temp table x as table t", nothingChanged},

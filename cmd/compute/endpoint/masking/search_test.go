@@ -8,8 +8,6 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/jackc/pgx/v5/pgconn"
-
 	"everpage/cmd/internal/session"
 	"everpage/deploy/test/pgtest"
 	"everpage/wal/pg"
@@ -24,10 +22,7 @@ func TestLeftoversAreNoted_Slow(t *testing.T) {
 		for _, c := range leftoverCases {
 			t.Run(fmt.Sprint(major, "/", c.name), func(t *testing.T) {
 				s.MustSQL(t, "postgres", "drop schema public cascade; create schema public;"+people+c.setup)
-				config, err := pgconn.ParseConfig(s.URI("postgres"))
-				if err != nil {
-					t.Fatal(err)
-				}
+				config := configOf(t, s, "postgres")
 				config.RuntimeParams = session.Params(major)
 				notes, err := Run(t.Context(), config, Options{Major: major, Script: c.script})
 				if refused := errors.Is(err, ErrRefused); refused != (c.warning != "") || (err != nil && !refused) {

@@ -3,8 +3,6 @@ package sqlproxy
 import (
 	"context"
 	"errors"
-	"fmt"
-	"net"
 	"os"
 	"path/filepath"
 	"sync/atomic"
@@ -20,29 +18,20 @@ import (
 
 // Clients without the password share readings of the rules. One with the password always gets the newest.
 func TestReadingsOfRules(t *testing.T) {
-	l, err := net.Listen("tcp4", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
 	file := filepath.Join(t.TempDir(), "hba.conf")
 	var readings atomic.Int64
-	ctx, cancel := context.WithCancel(t.Context())
-	done := make(chan error, 1)
-	defer func() { cancel(); <-done }()
-	go func() {
-		done <- Serve(ctx, l, only(fakeSource{
-			now:    func(context.Context) (Moment, error) { return Moment{Branch: 1, LSN: at}, nil },
-			rights: func(context.Context, Moment, pg.Oid) (*rights.State, error) { return oneRole("secret"), nil },
-			hba:    func(context.Context, Moment) (*hba.Rules, error) { readings.Add(1); return hba.FromFile(file) },
-		}))
-	}()
+	conninfo, _ := startProxy(t, only(fakeSource{
+		now:    func(context.Context) (Moment, error) { return Moment{Branch: 1, LSN: at}, nil },
+		rights: func(context.Context, Moment, pg.Oid) (*rights.State, error) { return oneRole("secret"), nil },
+		hba:    func(context.Context, Moment) (*hba.Rules, error) { readings.Add(1); return hba.FromFile(file) },
+	}))
 	expect := func(method, password, code string) {
 		t.Helper()
 		// A prefetch may still be reading the file.
 		if err := errors.Join(os.WriteFile(file+".new", []byte("host all all all "+method), 0o600), os.Rename(file+".new", file)); err != nil {
 			t.Fatal(err)
 		}
-		_, err := pgconn.Connect(ctx, fmt.Sprintf("host=127.0.0.1 port=%d user=r password=%s sslmode=disable dbname=d", l.Addr().(*net.TCPAddr).Port, password))
+		_, err := pgconn.Connect(t.Context(), conninfo+" dbname=d password="+password)
 		if refused, ok := errors.AsType[*pgconn.PgError](err); !ok || refused.Code != code {
 			t.Errorf("%s with password %s: %v, want %s", method, password, err, code)
 		}

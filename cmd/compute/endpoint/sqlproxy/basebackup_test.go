@@ -11,7 +11,6 @@ import (
 	"fmt"
 	"hash/crc32"
 	"io"
-	"net"
 	"path"
 	"slices"
 	"strings"
@@ -73,36 +72,20 @@ func (history) ReadBlocks(_ context.Context, _ pg.RelFork, first pg.BlockNumber,
 // serve answers clients for as long as the test runs. It returns their conninfo.
 func serve(t *testing.T, major pg.Major) string {
 	t.Helper()
-	l, err := net.Listen("tcp4", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	ctx, cancel := context.WithCancel(t.Context())
-	done := make(chan error, 1)
-	go func() {
-		done <- Serve(ctx, l, only(fakeSource{
-			now:     func(context.Context) (Moment, error) { return Moment{Branch: 1, LSN: at}, nil },
-			rights:  func(context.Context, Moment, pg.Oid) (*rights.State, error) { return oneRole("secret"), nil },
-			hba:     noRules,
-			resolve: func(context.Context, string, string) (Moment, error) { return Moment{Branch: 1, LSN: at}, nil },
-			kept:    func(Moment) bool { return false },
-			backup: func(ctx context.Context, _ Moment) (*Backup, error) {
-				tree, err := datadir.Plan(ctx, history{major}, datadir.Options{At: at, Timeline: 9, Reason: "a test", Now: time.Now(),
-					TablespaceTarget: func(t datadir.Tablespace) (string, error) { return t.Location, nil }})
-				if err != nil {
-					return nil, err
-				}
-				return &Backup{Tree: tree, Start: tree.CheckPoint, System: System{ID: 42, Major: major, SegmentSize: 1 << 20, Timeline: 9, End: tree.WALEnd}, Release: func() {}}, nil
-			},
-		}))
-	}()
-	t.Cleanup(func() {
-		cancel()
-		if err := <-done; err != nil {
-			t.Error(err)
-		}
-	})
-	return fmt.Sprintf("host=127.0.0.1 port=%d user=r password=secret sslmode=disable replication=yes options='-c everpage.at=then'", l.Addr().(*net.TCPAddr).Port)
+	conninfo, _ := startProxy(t, only(fakeSource{
+		now:    func(context.Context) (Moment, error) { return Moment{Branch: 1, LSN: at}, nil },
+		rights: func(context.Context, Moment, pg.Oid) (*rights.State, error) { return oneRole("secret"), nil },
+		hba:    noRules,
+		backup: func(ctx context.Context, _ Moment) (*Backup, error) {
+			tree, err := datadir.Plan(ctx, history{major}, datadir.Options{At: at, Timeline: 9, Reason: "a test", Now: time.Now(),
+				TablespaceTarget: func(t datadir.Tablespace) (string, error) { return t.Location, nil }})
+			if err != nil {
+				return nil, err
+			}
+			return &Backup{Tree: tree, Start: tree.CheckPoint, System: System{ID: 42, Major: major, SegmentSize: 1 << 20, Timeline: 9, End: tree.WALEnd}, Release: func() {}}, nil
+		},
+	}))
+	return conninfo + " password=secret replication=yes options='-c everpage.at=then'"
 }
 
 // copies takes a base backup and splits it as pg_basebackup does: 14 sends a copy for each tablespace and one for the manifest, later majors one copy with all of them in typed

@@ -11,6 +11,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"sync"
 	"sync/atomic"
 	"testing"
 
@@ -68,6 +69,26 @@ func oneRole(password string) *rights.State {
 	return &rights.State{Roles: map[pg.Oid]rights.Role{10: role}, Databases: []rights.Database{{Oid: 5, Name: "d", AllowConnections: true}}}
 }
 
+// startProxy serves clients until stop is called or the test ends. conninfo is that of role r, without a password.
+func startProxy(t *testing.T, c Config) (conninfo string, stop func()) {
+	t.Helper()
+	l, err := net.Listen("tcp4", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	ctx, cancel := context.WithCancel(t.Context())
+	done := make(chan error, 1)
+	go func() { done <- Serve(ctx, l, c) }()
+	stop = sync.OnceFunc(func() {
+		cancel()
+		if err := <-done; err != nil {
+			t.Error(err)
+		}
+	})
+	t.Cleanup(stop)
+	return fmt.Sprintf("host=127.0.0.1 port=%d user=r sslmode=disable", l.Addr().(*net.TCPAddr).Port), stop
+}
+
 // only serves one source.
 func only(s fakeSource) Config { return several(map[string]fakeSource{defaultSource: s}) }
 
@@ -84,30 +105,28 @@ func (b fakeBackend) Sources(context.Context) ([]string, error) {
 func (b fakeBackend) Source(name string) (Source, error)            { return b[name], nil }
 func (fakeBackend) Branch(context.Context, string) (*Branch, error) { return nil, nil }
 
-// fakeSource implements the methods for which a test sets a function.
+// fakeSource resolves every target to the LSN at, and keeps no server. A test sets the functions that it needs.
 type fakeSource struct {
 	Source
-	now     func(context.Context) (Moment, error)
-	rights  func(context.Context, Moment, pg.Oid) (*rights.State, error)
-	hba     func(context.Context, Moment) (*hba.Rules, error)
-	resolve func(context.Context, string, string) (Moment, error)
-	open    func(context.Context, Demand) (*Server, error)
-	kept    func(Moment) bool
-	backup  func(context.Context, Moment) (*Backup, error)
+	now    func(context.Context) (Moment, error)
+	rights func(context.Context, Moment, pg.Oid) (*rights.State, error)
+	hba    func(context.Context, Moment) (*hba.Rules, error)
+	open   func(context.Context, Demand) (*Server, error)
+	backup func(context.Context, Moment) (*Backup, error)
 }
 
 func (s fakeSource) Now(ctx context.Context) (Moment, error)               { return s.now(ctx) }
 func (s fakeSource) HBA(ctx context.Context, m Moment) (*hba.Rules, error) { return s.hba(ctx, m) }
 func (s fakeSource) Open(ctx context.Context, d Demand) (*Server, error)   { return s.open(ctx, d) }
-func (s fakeSource) Kept(m Moment) bool                                    { return s.kept(m) }
+func (fakeSource) Kept(Moment) bool                                        { return false }
 func (s fakeSource) Backup(ctx context.Context, m Moment) (*Backup, error) { return s.backup(ctx, m) }
 
 func (s fakeSource) Rights(ctx context.Context, m Moment, database pg.Oid) (*rights.State, error) {
 	return s.rights(ctx, m, database)
 }
 
-func (s fakeSource) Resolve(ctx context.Context, target, zone string) (Moment, error) {
-	return s.resolve(ctx, target, zone)
+func (fakeSource) Resolve(context.Context, string, string) (Moment, error) {
+	return Moment{Branch: 1, LSN: at}, nil
 }
 
 func noRules(context.Context, Moment) (*hba.Rules, error) { return nil, nil }
@@ -120,46 +139,36 @@ func TestServerOfASession(t *testing.T) {
 	if err := os.Symlink("fresh", filepath.Join(dir, "away")); err != nil { // a link to another server is not followed
 		t.Fatal(err)
 	}
-	l, err := net.Listen("tcp4", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
 	var password atomic.Value
 	password.Store("secret")
 	var written atomic.Uint64
 	next := []string{"away", "written", "fresh"}
 	var said []string // by one session after the other
 	past := 0
-	ctx, cancel := context.WithCancel(t.Context())
-	done := make(chan error, 1)
-	go func() {
-		done <- Serve(ctx, l, only(fakeSource{
-			now: func(context.Context) (Moment, error) { return Moment{Branch: 1, LSN: at + pg.LSN(written.Add(1))}, nil },
-			rights: func(_ context.Context, m Moment, _ pg.Oid) (*rights.State, error) {
-				if m.LSN == at {
-					past++
-					return oneRole("secret"), nil
-				}
-				return oneRole(password.Load().(string)), nil
-			},
-			hba:     noRules,
-			resolve: func(context.Context, string, string) (Moment, error) { return Moment{Branch: 1, LSN: at}, nil },
-			kept:    func(Moment) bool { return false },
-			open: func(context.Context, Demand) (*Server, error) {
-				name := next[0]
-				turn := func(why string) func() {
-					return func() { said, next = append(said, name+" "+why), next[1:] }
-				}
-				return &Server{Socket: filepath.Join(dir, name), WasWritten: "was it?", Retire: turn("retired"), Lost: turn("lost"), Release: func() {}}, nil
-			},
-		}))
-	}()
+	conninfo, stop := startProxy(t, only(fakeSource{
+		now: func(context.Context) (Moment, error) { return Moment{Branch: 1, LSN: at + pg.LSN(written.Add(1))}, nil },
+		rights: func(_ context.Context, m Moment, _ pg.Oid) (*rights.State, error) {
+			if m.LSN == at {
+				past++
+				return oneRole("secret"), nil
+			}
+			return oneRole(password.Load().(string)), nil
+		},
+		hba: noRules,
+		open: func(context.Context, Demand) (*Server, error) {
+			name := next[0]
+			turn := func(why string) func() {
+				return func() { said, next = append(said, name+" "+why), next[1:] }
+			}
+			return &Server{Socket: filepath.Join(dir, name), WasWritten: "was it?", Retire: turn("retired"), Lost: turn("lost"), Release: func() {}}, nil
+		},
+	}))
 	connect := func(password string) error {
-		c, err := pgconn.Connect(ctx, fmt.Sprintf("host=127.0.0.1 port=%d user=r password=%s sslmode=disable dbname=d@then", l.Addr().(*net.TCPAddr).Port, password))
+		c, err := pgconn.Connect(t.Context(), conninfo+" dbname=d@then password="+password)
 		if err != nil {
 			return err
 		}
-		return c.Close(ctx)
+		return c.Close(t.Context())
 	}
 	for range 2 {
 		if err := connect("secret"); err != nil {
@@ -173,10 +182,7 @@ func TestServerOfASession(t *testing.T) {
 	if err := connect("changed"); err != nil {
 		t.Error(err)
 	}
-	cancel()
-	if err := <-done; err != nil {
-		t.Error(err)
-	}
+	stop()
 	if want := []string{"away lost", "written retired"}; !slices.Equal(said, want) || past != 1 {
 		t.Errorf("servers: %q, want %q; the moment's roles were read %d times, want 1", said, want, past)
 	}

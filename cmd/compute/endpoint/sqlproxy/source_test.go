@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -32,9 +31,7 @@ func twin(name string, now, then []string) fakeSource {
 			}
 			return state, nil
 		},
-		hba:     noRules,
-		resolve: func(context.Context, string, string) (Moment, error) { return Moment{Branch: 1, LSN: at}, nil },
-		kept:    func(Moment) bool { return false },
+		hba: noRules,
 		open: func(_ context.Context, d Demand) (*Server, error) {
 			return nil, fmt.Errorf("opened %s in %s", d.Database, name)
 		},
@@ -43,15 +40,9 @@ func twin(name string, now, then []string) fakeSource {
 
 // serveSources returns a function that logs in as r.
 func serveSources(t *testing.T, sources map[string]fakeSource) func(password, conninfo string) error {
-	l, err := net.Listen("tcp4", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	done := make(chan error, 1)
-	go func() { done <- Serve(t.Context(), l, several(sources)) }()
-	t.Cleanup(func() { <-done })
+	proxy, _ := startProxy(t, several(sources))
 	return func(password, conninfo string) error {
-		c, err := pgconn.Connect(t.Context(), fmt.Sprintf("host=127.0.0.1 port=%d user=r sslmode=disable password=%s %s", l.Addr().(*net.TCPAddr).Port, password, conninfo))
+		c, err := pgconn.Connect(t.Context(), proxy+" password="+password+" "+conninfo)
 		if err == nil {
 			t.Cleanup(func() { c.Conn().Close() })
 		}
