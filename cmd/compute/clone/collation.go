@@ -3,11 +3,8 @@ package clone
 import (
 	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
-	"io/fs"
-	"os"
 	"path/filepath"
 	"strings"
 
@@ -42,23 +39,7 @@ func (h Home) putSortRecord(ctx context.Context, c *Clone, src datadir.Catalogs)
 	if err != nil {
 		return fmt.Errorf("could not read the sort order at %s: %w", c.LSN, err)
 	}
-	b, err := json.Marshal(record)
-	if err != nil {
-		return err
-	}
-	return disk.Replace(h.sortRecord(c.Name), b)
-}
-
-func (h Home) getSortRecord(name string) (record sortorder.Record, _ error) {
-	b, err := os.ReadFile(h.sortRecord(name))
-	if errors.Is(err, fs.ErrNotExist) { // an earlier release made the clone
-		return record, nil
-	}
-	if err != nil {
-		return record, err
-	}
-	err = json.Unmarshal(b, &record)
-	return record, err
+	return writeJSON(disk.Replace, h.sortRecord(c.Name), record)
 }
 
 // sortCheck is the check of one clone.
@@ -79,7 +60,7 @@ type checkedDatabase struct {
 
 // checkSortOrder waits until a server accepts connections, and applies the clone's unsortedPolicy.
 func (h Home) checkSortOrder(ctx context.Context, c *Clone, server *process.Process) (*sortCheck, error) {
-	record, err := h.getSortRecord(c.Name)
+	record, err := readJSON[sortorder.Record](h.sortRecord(c.Name)) // absent if an earlier release made the clone
 	if err != nil {
 		return nil, err
 	}

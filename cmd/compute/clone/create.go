@@ -212,7 +212,7 @@ func (c *Clone) writeCopy(ctx context.Context, tree *datadir.Tree, home Home, r 
 			return err
 		}
 	}
-	o := datadir.WriteOptions{Owner: c.owner(), Progress: r.Progress, Every: 200 * time.Millisecond}
+	o := datadir.WriteOptions{Owner: c.Account.Owner(), Progress: r.Progress, Every: 200 * time.Millisecond}
 	if err := datadir.Write(ctx, tree, home.data(c.Name), o); err != nil {
 		return err
 	}
@@ -235,7 +235,7 @@ func (c *Clone) writeOverlay(ctx context.Context, client *pageapi.Client, tree *
 			return err
 		}
 	}
-	if err := overlay.Create(ctx, tree, from, home.data(c.Name), c.owner()); err != nil {
+	if err := overlay.Create(ctx, tree, from, home.data(c.Name), c.Account.Owner()); err != nil {
 		return err
 	}
 	return home.sync(c.Name)
@@ -253,14 +253,6 @@ func (c *Clone) plan(ctx context.Context, client *pageapi.Client, src *pageapi.S
 		o.Reason = ancestry.BranchReason(fingerprint.Cluster, r.At.Branch)
 	}
 	return client.PlanDirectory(ctx, src, o, 0)
-}
-
-// owner is whom the clone's files are given to; nil: whoever writes them.
-func (c *Clone) owner() *datadir.Owner {
-	if os.Geteuid() != 0 {
-		return nil
-	}
-	return &datadir.Owner{UID: c.Account.UID, GID: c.Account.GID}
 }
 
 // findSuperuser reads as whom a clone is used.

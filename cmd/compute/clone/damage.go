@@ -31,9 +31,7 @@ func (c *Clone) noteDamage(tree *datadir.Tree) {
 
 // lostPages describes the pages that keep a clone's hydration from finishing. It is empty while others are being fetched.
 func (h Home) lostPages(name string) string {
-	output, _ := os.ReadFile(h.mountOutput(name)) // absent until the mount has started
-	lines := strings.Split(strings.TrimSpace(string(output)), "\n")
-	if description, ok := strings.CutPrefix(lines[len(lines)-1], LostLine); ok {
+	if description, ok := strings.CutPrefix(h.lastMountLine(name), LostLine); ok {
 		return description
 	}
 	return ""

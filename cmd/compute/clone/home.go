@@ -125,6 +125,14 @@ type Account struct {
 	GID  int    `json:"gid"`
 }
 
+// Owner is whom root gives the account's files, and as whom it acts on them. It is nil unless this process is root.
+func (a Account) Owner() *datadir.Owner {
+	if os.Geteuid() != 0 {
+		return nil
+	}
+	return &datadir.Owner{UID: a.UID, GID: a.GID}
+}
+
 // validName keeps names fit for a path, a shell and an application_name.
 var validName = regexp.MustCompile(`^[a-zA-Z0-9][a-zA-Z0-9._-]{0,62}$`)
 
@@ -256,24 +264,12 @@ func (h Home) put(c *Clone) error {
 }
 
 // getProcesses reads which processes were started last for a clone. They may have ended.
-func (h Home) getProcesses(name string) (p processes, err error) {
-	b, err := os.ReadFile(h.processes(name))
-	if errors.Is(err, fs.ErrNotExist) {
-		return p, nil
-	}
-	if err != nil {
-		return p, err
-	}
-	err = json.Unmarshal(b, &p)
-	return p, err
+func (h Home) getProcesses(name string) (processes, error) {
+	return readJSON[processes](h.processes(name))
 }
 
 func (h Home) putProcesses(name string, p processes) error {
-	b, err := json.Marshal(p)
-	if err != nil {
-		return err
-	}
-	return disk.Swap(h.processes(name), b)
+	return writeJSON(disk.Swap, h.processes(name), p)
 }
 
 // endProcesses ends the processes of a clone that has no keeper. Earlier releases started them before it was finished.

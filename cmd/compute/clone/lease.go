@@ -63,7 +63,7 @@ func (k *keeper) keepLease(ctx context.Context) {
 		k.renew = time.Now().Add(renewRetry)
 		return
 	}
-	err := k.withPages(ctx, func(ctx context.Context, client *pageapi.Client) error {
+	err := k.home.withPages(ctx, k.clone, func(ctx context.Context, client *pageapi.Client) error {
 		want := pageapi.Lease{ID: l.ID, Pos: pageapi.Position{Branch: k.clone.Branch, LSN: k.clone.LSN}, Holder: k.clone.holder()}
 		want.Moment = k.clone.policy().lease == leaseMoment
 		want.Kept = k.clone.Kind() == KindOrdinary
@@ -116,7 +116,7 @@ func (k *keeper) endLease(ctx context.Context) (ended bool) {
 	if l.ID == 0 {
 		return true
 	}
-	err := k.withPages(ctx, func(ctx context.Context, client *pageapi.Client) error {
+	err := k.home.withPages(ctx, k.clone, func(ctx context.Context, client *pageapi.Client) error {
 		_, err := client.Lease(ctx, pageapi.Lease{ID: l.ID, Pos: pageapi.Position{Branch: k.clone.Branch, LSN: k.clone.LSN}}, 0)
 		return err
 	})
@@ -127,10 +127,6 @@ func (k *keeper) endLease(ctx context.Context) (ended bool) {
 }
 
 const leaseWait = 5 * time.Second
-
-func (k *keeper) withPages(ctx context.Context, fn func(context.Context, *pageapi.Client) error) error {
-	return k.home.withPages(ctx, k.clone, fn)
-}
 
 func (h Home) withPages(ctx context.Context, c *Clone, fn func(context.Context, *pageapi.Client) error) error {
 	source, err := c.firstSource().reload(h.dir(c.Name))

@@ -86,7 +86,7 @@ func (p *Pool) runStarted(ctx context.Context, c *Clone, fn func(*Clone, *pgconn
 }
 
 // claimedFile says that a command has locked its clone, so that a free lock proves the command's end. Without it, the
-// command may have yet to take the lock: those of release 0.5 do so only after the start.
+// command may have yet to take the lock.
 const claimedFile = "claimed"
 
 // claim ties a private clone to this process. The supervisor removes the clone once the returned file is closed.

@@ -61,7 +61,7 @@ func setOf(file string) string {
 // writePartial writes the directory of a partial copy. Nothing is synced, since the clone cannot outlive its command.
 func (c *Clone) writePartial(ctx context.Context, tree *datadir.Tree, home Home, r Request) error {
 	rest, files := tree.WithoutPages()
-	p := &partialCopy{home: home, dir: home.data(c.Name), owner: c.owner(), client: r.Supervisor, sets: map[string]*fileSet{}}
+	p := &partialCopy{home: home, dir: home.data(c.Name), owner: c.Account.Owner(), client: r.Supervisor, sets: map[string]*fileSet{}}
 	for _, file := range files {
 		name := setOf(file.Path)
 		if p.sets[name] == nil {

@@ -14,7 +14,6 @@ import (
 	"syscall"
 	"time"
 
-	"everpage/cmd/internal/session"
 	"everpage/pageapi/datadir"
 )
 
@@ -219,15 +218,10 @@ func (p *Pool) evict(ctx context.Context, c *Clone) (ended bool) {
 func probe(ctx context.Context, h Home, c *Clone) (sessions, written bool, err error) {
 	ctx, cancel := context.WithTimeout(ctx, probeWait)
 	defer cancel()
-	conn, err := connectSuperuser(ctx, h, c)
-	if err != nil {
-		return false, false, err
-	}
-	defer conn.Close(ctx)
-	rows, err := session.Query(ctx, conn, untouched(h, c).writtenQuery()+
+	row, err := h.queryRow(ctx, c, untouched(h, c).writtenQuery()+
 		", EXISTS (SELECT FROM pg_stat_activity WHERE backend_type = 'client backend' AND pid <> pg_backend_pid())")
 	if err != nil {
 		return false, false, err
 	}
-	return rows[0][1] == "t", rows[0][0] == "t", nil
+	return row[1] == "t", row[0] == "t", nil
 }

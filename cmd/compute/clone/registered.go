@@ -30,7 +30,7 @@ const RoomForWrites = lowSpace
 type MountStatus struct {
 	RemoteBytes int64  `json:"remote_bytes"`
 	TotalBytes  int64  `json:"total_bytes"`
-	LimitBytes  int64  `json:"limit_bytes,omitempty"` // that is in force; 0 also from a mount of release 0.6
+	LimitBytes  int64  `json:"limit_bytes,omitempty"` // that is in force
 	Problem     string `json:"problem,omitempty"`
 	Released    bool   `json:"released,omitempty"` // the cluster no longer retains its pages
 
@@ -55,17 +55,12 @@ const mountStatusFile = "mount.json"
 
 // Write stores the status in the directory of the clone that an overlay belongs to.
 func (s MountStatus) Write(overlayDir string) error {
-	content, err := json.Marshal(s)
-	if err != nil {
-		return err
-	}
-	return disk.Swap(filepath.Join(overlayDir, "..", mountStatusFile), content)
+	return writeJSON(disk.Swap, filepath.Join(overlayDir, "..", mountStatusFile), s)
 }
 
 // mountStatus is zero until the mount has written one.
-func (h Home) mountStatus(name string) (s MountStatus) {
-	content, _ := os.ReadFile(filepath.Join(h.dir(name), mountStatusFile))
-	_ = json.Unmarshal(content, &s)
+func (h Home) mountStatus(name string) MountStatus {
+	s, _ := readJSON[MountStatus](filepath.Join(h.dir(name), mountStatusFile))
 	return s
 }
 

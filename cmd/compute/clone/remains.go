@@ -12,7 +12,6 @@ import (
 	"path/filepath"
 	"slices"
 
-	"everpage/pageapi/datadir"
 	"everpage/pageapi/overlay"
 	"everpage/wal/disk"
 	"everpage/wal/pg"
@@ -103,22 +102,14 @@ func (w *Writer) LeaveRemains(dir string, end pg.LSN) error {
 	if err := disk.SyncAll(dir); err != nil {
 		return err
 	}
-	content, err := json.Marshal(r)
-	if err != nil {
-		return err
-	}
-	return disk.Replace(filepath.Join(dir, remainsFile), content)
+	return writeJSON(disk.Replace, filepath.Join(dir, remainsFile), r)
 }
 
 func (w *Writer) control() (pg.ControlFile, error) {
 	if w.Mounted {
 		return overlay.ReadControl(w.pool.Home.data(w.Name))
 	}
-	content, err := os.ReadFile(filepath.Join(w.pool.Home.data(w.Name), datadir.ControlPath))
-	if err != nil {
-		return pg.ControlFile{}, err
-	}
-	return pg.ReadControl(content)
+	return ReadControl(w.pool.Home.data(w.Name))
 }
 
 // relationFiles returns the fork of each regular file of a relation, by its path. It follows no link.
@@ -193,7 +184,7 @@ func (w *Writer) addFile(name string, content io.Reader) error {
 	if err := errors.Join(err, f.Chmod(0o600), f.Close()); err != nil {
 		return err
 	}
-	if owner := w.owner(); owner != nil {
+	if owner := w.Account.Owner(); owner != nil {
 		return data.Lchown(name, owner.UID, owner.GID)
 	}
 	return nil

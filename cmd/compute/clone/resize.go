@@ -71,7 +71,7 @@ func (h Home) checkResize(ctx context.Context, entry *Clone, current, limit int6
 		}
 		status = h.mountStatus(entry.Name)
 	}
-	return entry.owner().Do(func() error {
+	return entry.Account.Owner().Do(func() error {
 		settings, err := presentSettings(OverlayOf(entry.Dir))
 		if err != nil {
 			return fmt.Errorf("could not read the server's settings: %w", err)

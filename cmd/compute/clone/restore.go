@@ -165,13 +165,13 @@ func (c *Clone) prepareRestore(tree *datadir.Tree) error {
 			return fmt.Errorf("%w (this includes max_wal_size and room for writes; with --standby or --take-over, --disk sets a smaller size)", err)
 		}
 	}
-	if err := c.owner().Claim(c.Dir); err != nil {
+	if err := c.Account.Owner().Claim(c.Dir); err != nil {
 		return err
 	}
 	if c.Disk == 0 {
 		return nil
 	}
-	return c.owner().Do(func() error { return c.checkDisk(c.Dir) })
+	return c.Account.Owner().Do(func() error { return c.checkDisk(c.Dir) })
 }
 
 // writeRestore makes the overlay durable unless it is disposable, and then the entry.
@@ -185,7 +185,7 @@ func (c *Clone) writeRestore(ctx context.Context, pages *pageapi.Client, home Ho
 			return err
 		}
 	}
-	if err := overlay.Create(ctx, tree, origin, OverlayOf(c.Dir), c.owner()); err != nil {
+	if err := overlay.Create(ctx, tree, origin, OverlayOf(c.Dir), c.Account.Owner()); err != nil {
 		return err
 	}
 	if !c.Mode().Syncs() {
@@ -231,7 +231,7 @@ func (h Home) putEntry(c *Clone) error {
 
 // deleteUnused deletes the files of a restore that has failed, before any server could use them.
 func (c *Clone) deleteUnused() error {
-	err := c.owner().Do(func() error {
+	err := c.Account.Owner().Do(func() error {
 		var errs []error
 		for _, dir := range append([]string{OverlayOf(c.Dir)}, c.Tablespaces...) {
 			entries, _ := os.ReadDir(dir) // it may not have been created
@@ -251,19 +251,19 @@ func (c *Clone) placeMarker(home Home) error {
 	if _, err := os.Lstat(marker); err == nil {
 		return nil
 	}
-	if err := c.owner().Claim(c.Dir); err != nil {
+	if err := c.Account.Owner().Claim(c.Dir); err != nil {
 		return err
 	}
 	text := fmt.Appendf(nil, "The data of this directory is in %s. To mount it, run:\n\n  everpage restore %s --remount --clones %s\n",
 		OverlayOf(c.Dir), hint.Quote(c.Dir), hint.Quote(string(home)))
-	if err := c.owner().Do(func() error { return os.WriteFile(marker, text, 0o600) }); err != nil {
+	if err := c.Account.Owner().Do(func() error { return os.WriteFile(marker, text, 0o600) }); err != nil {
 		return err
 	}
 	return disk.Sync(c.Dir)
 }
 
 func (c *Clone) removeMarker() error {
-	err := c.owner().Do(func() error { return os.Remove(filepath.Join(c.Dir, markerFile)) })
+	err := c.Account.Owner().Do(func() error { return os.Remove(filepath.Join(c.Dir, markerFile)) })
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}

@@ -100,7 +100,7 @@ func (k *keeper) recordSalvage(report *datadir.Salvage) error {
 	if c.Salvage != nil {
 		report.Warnings = append(report.Warnings, "an interrupted attempt may have zeroed more pages: see "+filepath.Join(c.Dir, salvageLog))
 	}
-	err := c.owner().Do(func() error {
+	err := c.Account.Owner().Do(func() error {
 		f, err := os.OpenFile(filepath.Join(OverlayOf(c.Dir), salvageLog), os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o600)
 		if err != nil {
 			return err

@@ -168,13 +168,15 @@ func (h Home) awaitMount(ctx context.Context, c *Clone, mount *process.Process) 
 
 // fetched tells how much of a clone's pages are local, as its mount said last.
 func (h Home) fetched(name string) (done, total int64) {
-	b, err := os.ReadFile(h.mountOutput(name))
-	if err != nil {
-		return 0, 0
-	}
-	lines := strings.Split(strings.TrimSpace(string(b)), "\n")
-	_, _ = fmt.Sscanf(lines[len(lines)-1], "hydrating %d %d", &done, &total)
+	_, _ = fmt.Sscanf(h.lastMountLine(name), "hydrating %d %d", &done, &total)
 	return done, total
+}
+
+// lastMountLine returns what a clone's mount has printed last.
+func (h Home) lastMountLine(name string) string {
+	output, _ := os.ReadFile(h.mountOutput(name)) // absent until the mount has started
+	lines := strings.Split(strings.TrimSpace(string(output)), "\n")
+	return lines[len(lines)-1]
 }
 
 // connections counts the clients of a server: its processes tell in their titles whom they serve (set_ps_display).

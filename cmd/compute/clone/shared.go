@@ -119,11 +119,7 @@ func readSharing(h Home, name string) (s sharing) {
 }
 
 func putSharing(h Home, name string, s sharing) error {
-	b, err := json.Marshal(s)
-	if err != nil {
-		return err
-	}
-	return disk.Swap(sharingFile(h, name), b)
+	return writeJSON(disk.Swap, sharingFile(h, name), s)
 }
 
 // untouched returns the clone with the next transaction ID that it has as long as no session has written to it.
@@ -292,7 +288,11 @@ func (p *Pool) restrict(ctx context.Context, c *Clone, v variant, d Demand) erro
 	if err := session.Exec(ctx, conn, d.Restrict); err != nil {
 		return err
 	}
-	next, err := nextXID(ctx, conn)
+	rows, err := session.Query(ctx, conn, nextXIDQuery)
+	if err != nil {
+		return err
+	}
+	next, err := strconv.ParseUint(rows[0][0], 10, 64)
 	if err != nil {
 		return err
 	}
@@ -339,40 +339,37 @@ func (c *Clone) writtenQuery() string {
 	return query
 }
 
-// connectSuperuser opens a superuser's session.
-func connectSuperuser(ctx context.Context, h Home, c *Clone) (*pgconn.PgConn, error) {
+// queryRow runs a query that returns one row, in a new session of the superuser.
+func (h Home) queryRow(ctx context.Context, c *Clone, sql string) ([]string, error) {
 	config, err := h.config(c)
 	if err != nil {
 		return nil, err
 	}
-	return pgconn.ConnectConfig(ctx, config)
+	conn, err := pgconn.ConnectConfig(ctx, config)
+	if err != nil {
+		return nil, err
+	}
+	defer conn.Close(ctx)
+	rows, err := session.Query(ctx, conn, sql)
+	if err != nil {
+		return nil, err
+	}
+	return rows[0], nil
 }
 
 // written reports whether a session has written to a clone.
 func (h Home) written(ctx context.Context, c *Clone) (bool, error) {
-	conn, err := connectSuperuser(ctx, h, c)
-	if err != nil {
-		return false, err
-	}
-	defer conn.Close(ctx)
-	rows, err := session.Query(ctx, conn, untouched(h, c).writtenQuery())
-	return err == nil && rows[0][0] == "t", err
+	row, err := h.queryRow(ctx, c, untouched(h, c).writtenQuery())
+	return err == nil && row[0] == "t", err
 }
+
+const nextXIDQuery = "SELECT pg_snapshot_xmax(pg_current_snapshot())"
 
 // nextXID is the next transaction number that a clone gives out, with its epoch.
 func (h Home) nextXID(ctx context.Context, c *Clone) (uint64, error) {
-	conn, err := connectSuperuser(ctx, h, c)
+	row, err := h.queryRow(ctx, c, nextXIDQuery)
 	if err != nil {
 		return 0, err
 	}
-	defer conn.Close(ctx)
-	return nextXID(ctx, conn)
-}
-
-func nextXID(ctx context.Context, conn *pgconn.PgConn) (uint64, error) {
-	rows, err := session.Query(ctx, conn, "SELECT pg_snapshot_xmax(pg_current_snapshot())")
-	if err != nil {
-		return 0, err
-	}
-	return strconv.ParseUint(rows[0][0], 10, 64)
+	return strconv.ParseUint(row[0], 10, 64)
 }

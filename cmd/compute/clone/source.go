@@ -30,7 +30,7 @@ type Source struct {
 	Named  []string    `json:"named"`           // addresses that the user gave
 	Nodes  []string    `json:"nodes,omitempty"` // addresses in the newest shard map
 	Access link.Access `json:"access,omitzero"`
-	// Fingerprint is nil until a node has told it: older releases wrote none, and their nodes tell none.
+	// Fingerprint is nil until a node has told it: older releases wrote none.
 	Fingerprint *pageapi.Fingerprint `json:"fingerprint,omitempty"`
 	// Registered says that the overlay's base decides the position. It moves if the overlay has a limit.
 	Registered bool `json:"registered,omitempty"`

@@ -115,11 +115,9 @@ func (w *sourceWatch) errs() (pages, lease error) {
 // awaitFirstPoll returns when errs tells something, or firstPollWait after a keeper's start.
 func (w *sourceWatch) awaitFirstPoll() {
 	polled := w.firstPoll()
-	t := time.NewTimer(time.Until(w.waitEnds))
-	defer t.Stop()
 	select {
 	case <-polled:
-	case <-t.C:
+	case <-time.After(time.Until(w.waitEnds)):
 	}
 }
 
@@ -149,7 +147,7 @@ func (p *poller) poll(ctx context.Context) (moved bool, err error) {
 		return false, err
 	}
 	before := p.source
-	// Redirect has written it. Nodes without fingerprints tell their map to new clients only.
+	// Redirect has written it.
 	if !stored.sameCluster(before) {
 		p.close()
 	}

@@ -14,6 +14,7 @@ import (
 
 	"everpage/cmd/compute/clone/internal/sandbox"
 	"everpage/wal/disk"
+	"everpage/wal/retry"
 )
 
 // Supervisor keeps an account's clones running. Its clients talk to it over a Unix socket that only the account can open.
@@ -88,14 +89,7 @@ func Supervise(ctx context.Context, home Home, program string, untilIdle bool, r
 
 // waitIdle returns when ctx ends, or when there has been no clone for a while.
 func (s *Supervisor) waitIdle(ctx context.Context) {
-	tick := time.NewTicker(idle)
-	defer tick.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-tick.C:
-		}
+	for retry.Sleep(ctx, idle) == nil {
 		if names, err := s.home.names(); err == nil && len(names) == 0 {
 			return
 		}

@@ -3,6 +3,7 @@ package mountserver
 import (
 	"crypto/x509"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -62,11 +63,6 @@ func expiryProblem(c *x509.Certificate, file string, now time.Time) string {
 
 // joinProblems omits the empty ones.
 func joinProblems(problems ...string) string {
-	var found []string
-	for _, problem := range problems {
-		if problem != "" {
-			found = append(found, problem)
-		}
-	}
-	return strings.Join(found, ". Also, ")
+	problems = slices.DeleteFunc(problems, func(problem string) bool { return problem == "" })
+	return strings.Join(problems, ". Also, ")
 }

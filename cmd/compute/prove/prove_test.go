@@ -35,7 +35,7 @@ func TestSample(t *testing.T) {
 		all := make([]Relation, r.IntN(30))
 		whole := int64(0)
 		for i := range all {
-			all[i] = Relation{OID: string(rune('A' + i)), Index: r.IntN(2) == 0, Bytes: r.Int64N(1<<r.IntN(12)) * blockSize, Beside: r.Int64N(1<<r.IntN(12)) * blockSize}
+			all[i] = Relation{OID: string(rune('A' + i)), Index: r.IntN(2) == 0, Bytes: r.Int64N(1<<r.IntN(12)) * pg.BlockSize, Beside: r.Int64N(1<<r.IntN(12)) * pg.BlockSize}
 			if all[i].Bytes > 0 {
 				whole += all[i].Bytes + all[i].Beside
 			}
@@ -43,7 +43,7 @@ func TestSample(t *testing.T) {
 		limit := r.Int64N(2*whole + 1)
 		read, seen := int64(0), map[string]bool{}
 		for _, p := range Sample(r, all, limit) {
-			if seen[p.OID] || p.Bytes == 0 || !p.Index && (p.First < 0 || p.Last < p.First || p.Last >= p.Bytes/blockSize) {
+			if seen[p.OID] || p.Bytes == 0 || !p.Index && (p.First < 0 || p.Last < p.First || p.Last >= p.Bytes/pg.BlockSize) {
 				t.Fatalf("%+v", p)
 			}
 			seen[p.OID] = true

@@ -11,8 +11,6 @@ func Moment(r *rand.Rand, from, to pg.LSN) pg.LSN {
 	return from + pg.LSN(r.Uint64N(uint64(to-from)+1))
 }
 
-const blockSize = 8192
-
 // Relation is a table or a B-tree index that can be checked.
 type Relation struct {
 	Database string
@@ -38,7 +36,7 @@ func (p Part) reads() int64 {
 	case p.Index:
 		return p.Bytes + p.Beside
 	}
-	read := (p.Last - p.First + 1) * blockSize
+	read := (p.Last - p.First + 1) * pg.BlockSize
 	return read + int64(float64(p.Beside)*float64(read)/float64(p.Bytes))
 }
 
@@ -49,7 +47,7 @@ func Sample(r *rand.Rand, all []Relation, limit int64) (sample []Part) {
 		if p.Bytes == 0 {
 			continue
 		}
-		blocks := (p.Bytes + blockSize - 1) / blockSize
+		blocks := (p.Bytes + pg.BlockSize - 1) / pg.BlockSize
 		p.Last = blocks - 1
 		if p.reads() > limit {
 			if p.Index {

@@ -2,10 +2,8 @@ package restore
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"os"
-	"path/filepath"
 	"time"
 
 	"everpage/cmd/compute/clone"
@@ -128,13 +126,12 @@ func (r *Restore) checkPlace(ctx context.Context, v *DryRun, src *pageapi.Snapsh
 
 // holdsSystemOf reports whether a path is a data directory of a snapshot's database system. src may be nil.
 func holdsSystemOf(ctx context.Context, dir string, src *pageapi.Snapshot) bool {
-	content, err := os.ReadFile(filepath.Join(dir, datadir.ControlPath))
+	control, err := clone.ReadControl(dir)
 	if err != nil || src == nil {
 		return false
 	}
-	control, controlErr := pg.ReadControl(content)
-	cluster, clusterErr := src.Cluster(ctx, src.LSN())
-	return errors.Join(controlErr, clusterErr) == nil && control.SystemID == cluster.Control.SystemID
+	cluster, err := src.Cluster(ctx, src.LSN())
+	return err == nil && control.SystemID == cluster.Control.SystemID
 }
 
 // RunDry changes nothing.

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
 	"path/filepath"
 
 	"everpage/cmd/compute/clone"
@@ -47,11 +46,7 @@ func (r *Restore) checkReplacedIsNotAhead(history *pg.ControlFile, latest pg.LSN
 	if r.replaced == nil || !r.purpose.Latest {
 		return nil
 	}
-	content, err := os.ReadFile(filepath.Join(r.replaced.Path(), datadir.ControlPath))
-	if err != nil {
-		return nil
-	}
-	old, err := pg.ReadControl(content)
+	old, err := clone.ReadControl(r.replaced.Path())
 	if err != nil {
 		return nil
 	}

@@ -35,12 +35,7 @@ func (list Findings) Incomplete() bool {
 
 // Misplaced reports whether rows may be in the wrong range partitions.
 func (list Findings) Misplaced() bool {
-	for _, f := range list {
-		if f.Verdict.Differs() && len(f.tables) > 0 {
-			return true
-		}
-	}
-	return false
+	return slices.ContainsFunc(list, func(f Finding) bool { return f.Verdict.Differs() && len(f.tables) > 0 })
 }
 
 // storedIndex is a valid index that has entries.

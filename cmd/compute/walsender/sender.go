@@ -99,13 +99,6 @@ func (s *Sender) Offer(end pg.LSN) {
 	}
 }
 
-// End returns the end of the WAL that was offered.
-func (s *Sender) End() pg.LSN {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.end
-}
-
 // Archived returns the position before which a recovery of the nodes needs no WAL from here.
 func (s *Sender) Archived() pg.LSN {
 	s.mu.Lock()

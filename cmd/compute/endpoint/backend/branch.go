@@ -62,15 +62,10 @@ func (c *Cluster) Branch(ctx context.Context, name string) (*sqlproxy.Branch, er
 	return found, err
 }
 
-// tooMany marks an error as sqlproxy.ErrTooMany, and keeps its text.
-type tooMany struct{ error }
-
-func (e tooMany) Unwrap() []error { return []error{e.error, sqlproxy.ErrTooMany} }
-
 func wake(ctx context.Context, host *branchserver.Host, name string, gone uint64) (*sqlproxy.BranchServer, error) {
 	s, err := host.Wake(ctx, name, gone)
 	if errors.Is(err, branchserver.ErrFull) {
-		return nil, tooMany{err}
+		return nil, marked{err, sqlproxy.ErrTooMany}
 	} else if err != nil {
 		return nil, err
 	}

@@ -36,17 +36,20 @@ func positionOf(m sqlproxy.Moment) pageapi.Position {
 	return pageapi.Position{Branch: m.Branch, LSN: m.LSN}
 }
 
-// noData marks an error as sqlproxy.ErrNoData, and keeps its text.
-type noData struct{ error }
+// marked is an error that keeps its text, and also matches one of package sqlproxy.
+type marked struct {
+	error
+	mark error
+}
 
-func (e noData) Unwrap() []error { return []error{e.error, sqlproxy.ErrNoData} }
+func (e marked) Unwrap() []error { return []error{e.error, e.mark} }
 
 func (s *source) Now(ctx context.Context) (sqlproxy.Moment, error) {
 	ctx, cancel := context.WithTimeout(ctx, s.cluster.Timeout)
 	defer cancel()
 	_, at, err := s.client.Catalogs(ctx, pageapi.Position{})
 	if code := pageapi.CodeOf(err); code == pageapi.NotFound || code == pageapi.OutOfWindow {
-		err = noData{err}
+		err = marked{err, sqlproxy.ErrNoData}
 	}
 	return sqlproxy.Moment{Branch: at.Branch, LSN: at.LSN}, err
 }

@@ -105,9 +105,7 @@ func (s *server) mayHaveUnloggedState(ctx context.Context) bool {
 		return true
 	}
 	for _, database := range databases {
-		config := s.config.Load().Copy()
-		config.Database = database[0]
-		connect := func(ctx context.Context) (*pgconn.PgConn, error) { return pgconn.ConnectConfig(ctx, config) }
+		connect := func(ctx context.Context) (*pgconn.PgConn, error) { return s.connectTo(ctx, database[0]) }
 		tables, err := s.probe(ctx, connect, `SELECT FROM pg_class
 			WHERE CASE WHEN relpersistence = 'u' AND relkind = 'r' THEN pg_relation_size(oid) > 0
 				WHEN relpersistence = 'u' AND relkind = 'S' THEN pg_sequence_last_value(oid) IS NOT NULL END LIMIT 1`)

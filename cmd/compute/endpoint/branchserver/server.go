@@ -254,13 +254,18 @@ func (s *server) connect(ctx context.Context) (*pgconn.PgConn, error) {
 // The session must be brief, since it delays those commands.
 func (s *server) connectPreferring(ctx context.Context, database string) (conn *pgconn.PgConn, err error) {
 	for _, name := range slices.Concat([]string{database, s.config.Load().Database, "postgres"}, s.writer.Databases) {
-		config := s.config.Load().Copy()
-		config.Database = name
-		if conn, err = pgconn.ConnectConfig(ctx, config); err == nil {
+		if conn, err = s.connectTo(ctx, name); err == nil {
 			break
 		}
 	}
 	return conn, err
+}
+
+// connectTo opens a superuser's session in a database.
+func (s *server) connectTo(ctx context.Context, database string) (*pgconn.PgConn, error) {
+	config := s.config.Load().Copy()
+	config.Database = database
+	return pgconn.ConnectConfig(ctx, config)
 }
 
 func (s *server) touch() { s.active.Store(int64(time.Since(s.created))) }

@@ -4,8 +4,6 @@ import (
 	"context"
 	"fmt"
 
-	"github.com/jackc/pgx/v5/pgconn"
-
 	"everpage/cmd/compute/sortorder"
 	"everpage/cmd/internal/session"
 	"everpage/wal/pg"
@@ -40,9 +38,7 @@ func (s *Session) PartitionWarning() string { return s.server.writer.PartitionWa
 func (s *server) markedIndexes(ctx context.Context, database string) ([][]string, error) {
 	ctx, cancel := context.WithTimeout(ctx, probeWait)
 	defer cancel()
-	config := s.config.Load().Copy()
-	config.Database = database
-	conn, err := pgconn.ConnectConfig(ctx, config)
+	conn, err := s.connectTo(ctx, database)
 	if err != nil {
 		return nil, err
 	}

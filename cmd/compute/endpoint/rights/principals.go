@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 
 	"everpage/wal/pg"
 )
@@ -218,6 +219,6 @@ func (c *cast) alterRoles(s *script, then *State) {
 	}
 	if len(attributes) > 0 {
 		s.add(`UPDATE pg_authid SET rolsuper = a, rolinherit = b, rolcreaterole = c, rolcreatedb = d, rolreplication = e, rolbypassrls = f
-			FROM (VALUES %s) v (id, a, b, c, d, e, f) WHERE oid = id`, commaList(attributes))
+			FROM (VALUES %s) v (id, a, b, c, d, e, f) WHERE oid = id`, strings.Join(attributes, ", "))
 	}
 }

@@ -41,8 +41,6 @@ type script struct{ text strings.Builder }
 
 func (s *script) add(format string, args ...any) { fmt.Fprintf(&s.text, format+";\n", args...) }
 
-func commaList(items []string) string { return strings.Join(items, ", ") }
-
 func oidArray(oids []pg.Oid) string {
 	return "'{" + strings.ReplaceAll(strings.Trim(fmt.Sprint(oids), "[]"), " ", ",") + "}'::oid[]"
 }
@@ -94,7 +92,7 @@ func (r *restrictor) objects() {
 			set = append(set, "reloptions = ARRAY(SELECT o FROM unnest(reloptions) o WHERE o !~ '^security_invoker=') || 'security_invoker=true'::text")
 		}
 		if len(set) > 0 {
-			update := "UPDATE " + c.name + " SET " + commaList(set)
+			update := "UPDATE " + c.name + " SET " + strings.Join(set, ", ")
 			updates[update] = append(updates[update], old.oid)
 		}
 	}

@@ -76,11 +76,6 @@ func (p *Proxy) mock(source, user string) scram.StoredCredentials {
 	return scram.StoredCredentials{KeyFactors: scram.KeyFactors{Salt: string(sum[:16]), Iters: iterations}, StoredKey: sum, ServerKey: sum}
 }
 
-func newSalt() (salt [32]byte) {
-	_, _ = rand.Read(salt[:]) // it never fails
-	return salt
-}
-
 // scram has the client prove that it knows the password, without hearing it.
 func (s *session) scram(stored scram.StoredCredentials) error {
 	// The name in these messages does not count: that of the startup message does.

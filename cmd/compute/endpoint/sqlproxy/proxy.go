@@ -4,6 +4,7 @@ package sqlproxy
 
 import (
 	"context"
+	"crypto/rand"
 	"crypto/tls"
 	"errors"
 	"fmt"
@@ -125,7 +126,8 @@ const startupWait = 60 * time.Second
 
 // Serve accepts clients until ctx ends, and waits for them to be gone.
 func Serve(ctx context.Context, l net.Listener, c Config) error {
-	p := &Proxy{Config: c, salt: newSalt()}
+	p := &Proxy{Config: c}
+	_, _ = rand.Read(p.salt[:]) // it never fails
 	defer p.running.Wait()
 	defer context.AfterFunc(ctx, func() { l.Close() })()
 	for {

@@ -380,7 +380,7 @@ func (w *walSender) say(m pgproto3.BackendMessage) error {
 func (w *walSender) send(at pg.LSN, wal []byte) error {
 	for piece := range slices.Chunk(wal, copyPiece) {
 		end := at + pg.LSN(len(piece))
-		if err := w.say(&pgproto3.CopyData{Data: append(header('w', at, end, time.Now()), piece...)}); err != nil {
+		if err := w.say(&pgproto3.CopyData{Data: append(header('w', at, end), piece...)}); err != nil {
 			return err
 		}
 		w.mu.Lock()
@@ -402,17 +402,17 @@ func (w *walSender) keepAlive(ctx context.Context) {
 		w.mu.Lock()
 		at := w.at
 		w.mu.Unlock()
-		if w.say(&pgproto3.CopyData{Data: append(header('k', at, 0, time.Now()), 0)}) != nil {
+		if w.say(&pgproto3.CopyData{Data: append(header('k', at, 0), 0)}) != nil {
 			return
 		}
 	}
 }
 
 // header begins a message of the WAL stream: XLogData has two positions, a keepalive one.
-func header(kind byte, at, end pg.LSN, now time.Time) []byte {
+func header(kind byte, at, end pg.LSN) []byte {
 	b := binary.BigEndian.AppendUint64([]byte{kind}, uint64(at))
 	if kind == 'w' {
 		b = binary.BigEndian.AppendUint64(b, uint64(end))
 	}
-	return binary.BigEndian.AppendUint64(b, uint64(pg.TimestampOf(now)))
+	return binary.BigEndian.AppendUint64(b, uint64(pg.TimestampOf(time.Now())))
 }

@@ -94,7 +94,7 @@ func (m *Machine) makeDirectory(dir string, files []keptfiles.File) error {
 	if err := os.Mkdir(dir, 0o700); err != nil {
 		return err
 	}
-	if owner := m.owner(); owner != nil {
+	if owner := m.Account.Owner(); owner != nil {
 		if err := os.Chown(dir, owner.UID, owner.GID); err != nil {
 			return err
 		}

@@ -15,7 +15,7 @@ import (
 
 // inDirectory works in a data directory as the server's account, which cannot lead a link out of it.
 func (m *Machine) inDirectory(dir string, work func(*os.Root) error) error {
-	return m.owner().Do(func() error {
+	return m.Account.Owner().Do(func() error {
 		root, err := os.OpenRoot(dir)
 		if err != nil {
 			return err

@@ -196,7 +196,7 @@ func (k *keptSet) noteLosses(in *inheritance, t *takeover.TakeOver, tree *datadi
 
 // install adds to a mounted directory what its plan could not have.
 func (m *Machine) install(dir string, in *inheritance) error {
-	if err := m.owner().Do(func() error { return writeUnlogged(dir, in.unlogged) }); err != nil {
+	if err := m.Account.Owner().Do(func() error { return writeUnlogged(dir, in.unlogged) }); err != nil {
 		return fmt.Errorf("could not write the unlogged relations: %w", err)
 	}
 	return m.inDirectory(dir, func(root *os.Root) error {

@@ -67,7 +67,7 @@ func (m *Machine) saveLog(stored *os.Root, log keptfiles.Entry, size int64, dir 
 	if err := os.WriteFile(to, content, 0o600); err != nil {
 		return err
 	}
-	if err := os.Chtimes(to, log.ModTime(), log.ModTime()); err != nil || m.owner() == nil {
+	if err := os.Chtimes(to, log.ModTime(), log.ModTime()); err != nil || m.Account.Owner() == nil {
 		return err
 	}
 	return os.Chown(to, m.Account.UID, m.Account.GID)

@@ -148,7 +148,7 @@ func (m *Machine) checkWritable() error {
 	if err := m.deleteFiles(dir); err != nil {
 		return err
 	}
-	if err := m.owner().Claim(dir); err != nil {
+	if err := m.Account.Owner().Claim(dir); err != nil {
 		return fmt.Errorf("as root, %s must be below directories that only root may change and that %s may enter, such as /var/lib: %w", m.Dir, m.Account.Name, err)
 	}
 	return os.Remove(dir)
@@ -177,14 +177,6 @@ func (m *Machine) Close(ctx context.Context) error {
 
 func (m *Machine) path(name string) string  { return filepath.Join(m.Dir, name) }
 func (m *Machine) dataDir(id string) string { return m.path(dataPrefix + id) }
-
-// owner is nil unless this process must act as the server's account.
-func (m *Machine) owner() *datadir.Owner {
-	if os.Geteuid() != 0 {
-		return nil
-	}
-	return &datadir.Owner{UID: m.Account.UID, GID: m.Account.GID}
-}
 
 func (m *Machine) unmountAll(ctx context.Context) error {
 	m.mu.Lock()

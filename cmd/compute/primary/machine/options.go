@@ -156,7 +156,7 @@ func (m *Machine) checkPort() error {
 func (m *Machine) arguments(dir string) []string {
 	listen, port := m.listenAddress()
 	sockets := "/tmp"
-	if m.owner().Do(func() error { return unix.Faccessat(unix.AT_FDCWD, packagedSocketDir, unix.W_OK, unix.AT_EACCESS) }) == nil {
+	if m.Account.Owner().Do(func() error { return unix.Faccessat(unix.AT_FDCWD, packagedSocketDir, unix.W_OK, unix.AT_EACCESS) }) == nil {
 		sockets = packagedSocketDir
 	}
 	arguments := slices.Concat([]string{"-D", dir, "-p", port, "-h", listen, "-k", sockets}, m.Options)
@@ -180,7 +180,7 @@ func (m *Machine) command(bin, program string, args ...string) *exec.Cmd {
 	cmd.Dir = "/"
 	cmd.Env = environment()
 	cmd.SysProcAttr = postmaster.Attributes(m.Account.UID, m.Account.GID)
-	if u, err := user.LookupId(strconv.Itoa(m.Account.UID)); err == nil && m.owner() != nil {
+	if u, err := user.LookupId(strconv.Itoa(m.Account.UID)); err == nil && m.Account.Owner() != nil {
 		cmd.Env = append(cmd.Env, "HOME="+u.HomeDir, "USER="+u.Username, "LOGNAME="+u.Username)
 	}
 	return cmd

@@ -25,7 +25,6 @@ import (
 	"everpage/cmd/target"
 	"everpage/pageapi"
 	"everpage/pageapi/attachwait"
-	"everpage/pageapi/datadir"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal/disk"
 	"everpage/wal/pg"
@@ -142,7 +141,7 @@ func (m *Machine) Seed(ctx context.Context, nodePassword string) (_ primary.Seed
 		return nil, err
 	}
 	layout := layoutFor(m.Disk, int64(free))
-	if err := m.owner().Claim(s.dir()); err != nil {
+	if err := m.Account.Owner().Claim(s.dir()); err != nil {
 		return nil, err
 	}
 	initdb := []string{
@@ -158,7 +157,7 @@ func (m *Machine) Seed(ctx context.Context, nodePassword string) (_ primary.Seed
 	if err := run(single, rolesScript(password, nodePassword)); err != nil {
 		return nil, err
 	}
-	return s, m.owner().Do(func() error { return s.configure(layout) })
+	return s, m.Account.Owner().Do(func() error { return s.configure(layout) })
 }
 
 func (s *seed) dir() string { return s.m.path(seedDir) }
@@ -229,11 +228,7 @@ func (s *seed) configure(layout walLayout) error {
 	if err := os.WriteFile(filepath.Join(s.dir(), "pg_hba.conf"), []byte(seedHBA), 0o600); err != nil {
 		return err
 	}
-	content, err = os.ReadFile(filepath.Join(s.dir(), datadir.ControlPath))
-	if err != nil {
-		return err
-	}
-	control, err := pg.ReadControl(content)
+	control, err := clone.ReadControl(s.dir())
 	s.systemID = control.SystemID
 	return err
 }
@@ -247,7 +242,7 @@ func (s *seed) Start(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
-	if owner := s.m.owner(); owner != nil {
+	if owner := s.m.Account.Owner(); owner != nil {
 		if err := os.Chown(s.sockets, owner.UID, owner.GID); err != nil {
 			return err
 		}

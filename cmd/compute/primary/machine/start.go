@@ -146,11 +146,10 @@ func (l *launch) forgetUnarchived(size wal.SegmentSize) error {
 // keepWALLevel keeps a server from running with wal_level = minimal, with which it would sync new relations instead of logging
 // them. It then has the level in its pg_control. Forcing one level would override a user's logical.
 func (l *launch) keepWALLevel(configured string, control pg.ControlFile) error {
-	const logical = 2 // WAL_LEVEL_LOGICAL
 	level := ""
 	if configured == "minimal" {
 		level = "replica"
-		if control.WALLevel == logical {
+		if control.WALLevel == pg.WALLevelLogical {
 			level = "logical"
 		}
 		l.Log.Warn("wal_level = minimal would keep changes from the nodes; the server keeps its previous level", "wal_level", level)

@@ -114,7 +114,7 @@ func (m *Machine) Write(ctx context.Context, t *takeover.TakeOver, mountID strin
 	tree := plan.Tree
 	m.adoptSettings(tree, kept, src.SegmentSize())
 	kept.noteLosses(in, t, tree)
-	if err := m.owner().Claim(fusefs.WALPoint(dir)); err != nil {
+	if err := m.Account.Owner().Claim(fusefs.WALPoint(dir)); err != nil {
 		return err
 	}
 	mount := m.describeMount(dir)
