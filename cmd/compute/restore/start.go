@@ -28,7 +28,7 @@ func (r *Restore) startCommand(dir string, settings map[string]string, o owner) 
 		sockets := socketDir(settings["unix_socket_directories"])
 		if sockets != "" && !mayWrite(sockets, o) {
 			sockets = os.TempDir()
-			options = append(options, "-k "+sockets)
+			options = append(options, "-k "+hint.Quote(sockets)) // pg_ctl passes them through a shell
 		}
 		find := freePort
 		if r.Backup != nil {
@@ -40,7 +40,7 @@ func (r *Restore) startCommand(dir string, settings map[string]string, o owner) 
 	}
 	command := "pg_ctl -D " + hint.Quote(dir)
 	if len(options) > 0 {
-		command += fmt.Sprintf(" -o '%s'", strings.Join(options, " "))
+		command += " -o " + hint.Quote(strings.Join(options, " "))
 	}
 	return command + " start"
 }

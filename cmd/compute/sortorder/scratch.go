@@ -11,6 +11,8 @@ import (
 	"slices"
 	"strings"
 	"syscall"
+
+	"everpage/cmd/internal/session"
 )
 
 // scratch is an empty cluster in a temporary directory. It runs only in single-user mode.
@@ -48,12 +50,12 @@ func (s *scratch) remove() { _ = os.RemoveAll(s.dir) } // it has no data
 var scratchAnswer = regexp.MustCompile(`answer = "([^ "]*) ([0-9a-f]+)"`)
 
 func (s *scratch) sample(ctx context.Context, l Locale) (Sample, error) {
-	options := "locale = " + escaped(l.Name)
+	options := "locale = " + session.Literal(l.Name) // it has no newline, which would end the statement
 	if l.Provider == icu {
 		options += ", provider = icu"
 	}
 	if l.Rules != "" {
-		options += ", rules = " + escaped(l.Rules)
+		options += ", rules = " + session.Literal(l.Rules)
 	}
 	script := "BEGIN\nCREATE COLLATION tried (" + options + ")\n" +
 		"SELECT concat(pg_collation_actual_version('tried'::regcollation), ' ', " + orderSQL("tried") + ") AS answer\nROLLBACK\n"
@@ -67,15 +69,6 @@ func (s *scratch) sample(ctx context.Context, l Locale) (Sample, error) {
 	}
 	order, err := hex.DecodeString(answer[2])
 	return Sample{Locale: l, Version: answer[1], Order: order}, err
-}
-
-// escaped is a string constant on one line, since a newline ends a statement in single-user mode.
-func escaped(text string) string {
-	var b strings.Builder
-	for _, c := range []byte(text) {
-		fmt.Fprintf(&b, `\x%02x`, c)
-	}
-	return "E'" + b.String() + "'"
 }
 
 func (s *scratch) run(ctx context.Context, input, program string, args ...string) (string, error) {

@@ -46,7 +46,7 @@ func Confine(ctx context.Context, config *pgconn.Config, b Branch) error {
 	}
 
 	standIn := "everpage_" + strings.ToLower(rand.Text())
-	if err := session.Exec(ctx, conn, "CREATE ROLE "+standIn+" LOGIN BYPASSRLS "+attributes); err != nil {
+	if err := session.Exec(ctx, conn, "CREATE ROLE "+identifier(standIn)+" LOGIN BYPASSRLS "+attributes); err != nil {
 		return err
 	}
 	heir := roleOid(standIn)
@@ -98,8 +98,9 @@ func grantRoles(major pg.Major, where string) string {
 // renameBootstrap returns SQL that passes the bootstrap superuser's name to the stand-in, unless it did so in an ancestor.
 func renameBootstrap(standIn string) string {
 	return fmt.Sprintf(`WITH renamed AS (
-			UPDATE pg_authid r SET rolname = '%[1]s', rolcanlogin = true, rolsuper = true FROM pg_authid was WHERE r.oid = 10 AND was.oid = 10 RETURNING was.rolname)
-		UPDATE pg_authid r SET rolname = renamed.rolname FROM renamed WHERE r.rolname = '%[2]s' AND renamed.rolname <> '%[1]s';`, Superuser, standIn)
+			UPDATE pg_authid r SET rolname = %[1]s, rolcanlogin = true, rolsuper = true FROM pg_authid was WHERE r.oid = 10 AND was.oid = 10 RETURNING was.rolname)
+		UPDATE pg_authid r SET rolname = renamed.rolname FROM renamed WHERE r.rolname = %[2]s AND renamed.rolname <> %[1]s;`,
+		session.Literal(Superuser), session.Literal(standIn))
 }
 
 // demote returns SQL that removes the privileged attributes of roles. It must be the session's last statement, since it

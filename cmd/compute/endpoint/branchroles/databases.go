@@ -106,7 +106,7 @@ func recreate(ctx context.Context, config *pgconn.Config, name string) error {
 	if err != nil {
 		return err
 	}
-	return session.Exec(ctx, conn, fmt.Sprintf("CREATE DATABASE %s TEMPLATE template0 IS_TEMPLATE %t %s", name, strings.HasPrefix(name, "template"), rows[0][0]))
+	return session.Exec(ctx, conn, fmt.Sprintf("CREATE DATABASE %s TEMPLATE template0 IS_TEMPLATE %t %s", identifier(name), strings.HasPrefix(name, "template"), rows[0][0]))
 }
 
 // dropDatabases renames the databases first, because their names may be invalid in the session's encoding.
@@ -116,7 +116,7 @@ func dropDatabases(ctx context.Context, conn *pgconn.PgConn, where string) error
 		), subscriptions AS (DELETE FROM pg_subscription WHERE subdbid IN (SELECT oid FROM renamed))
 		SELECT datname FROM renamed`)
 	for i := 0; i < len(rows) && err == nil; i++ {
-		err = session.Exec(ctx, conn, "DROP DATABASE "+rows[i][0]+" WITH (FORCE)")
+		err = session.Exec(ctx, conn, "DROP DATABASE "+identifier(rows[i][0])+" WITH (FORCE)")
 	}
 	return err
 }
