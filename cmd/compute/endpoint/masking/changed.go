@@ -80,7 +80,8 @@ func (r *run) noteChanged(ctx context.Context) error {
 			changed = append(changed, name)
 		}
 	}
-	if len(changed) == 0 {
+	r.changedAny = len(changed) > 0
+	if !r.changedAny {
 		r.notes = append(r.notes, nothingChanged)
 		r.find(Unmasked, nothingChanged)
 	}

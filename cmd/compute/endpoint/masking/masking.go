@@ -46,6 +46,7 @@ type run struct {
 	changes    map[string]leftover.Change // the committed ones, by the OID of the table
 	rolledBack map[string]bool            // OIDs of the tables with writes that have not committed
 	written    map[string]bool            // OIDs of the tables to rewrite
+	changedAny bool                       // the script has changed or dropped a table
 }
 
 // Run masks the database of config, which is a superuser's and has session.Params. It returns notes for the administrator.

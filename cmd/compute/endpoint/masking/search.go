@@ -40,7 +40,7 @@ func (r *run) takeSample(ctx context.Context) error {
 
 // searchLeftovers notes the columns that still have values which the script has replaced.
 func (r *run) searchLeftovers(ctx context.Context) error {
-	if slices.Contains(r.notes, nothingChanged) {
+	if !r.changedAny {
 		return nil
 	}
 	return r.withTables(ctx, func(reader *ownerSession, tables []*leftover.Table) {
