@@ -100,16 +100,28 @@ func (m *ChildMounts) end(ctx context.Context, c *Clone) error {
 	return c.clearRestore(ctx)
 }
 
+// entry returns nil for a restore that was never mounted: it has no entry, or an unfinished one. One whose entry cannot be
+// read may be mounted.
+func (m *ChildMounts) entry(name string) (*Clone, error) {
+	c, err := m.Get(name)
+	if _, absent := errors.AsType[*NotFoundError](err); absent || errors.Is(err, errUnfinished) {
+		return nil, nil
+	}
+	return c, err
+}
+
 // EndAll unmounts all restores without giving them up, and deletes their entries, which Mount makes again. No server may
-// be running.
+// be running. An entry that cannot be read is an error, but does not keep the others mounted.
 func (m *ChildMounts) EndAll(ctx context.Context) error {
 	names, err := m.names()
 	if err != nil {
 		return err
 	}
+	var errs []error
 	for _, name := range names {
-		c, err := m.Get(name)
-		if err != nil { // it was never mounted
+		c, err := m.entry(name)
+		if c == nil {
+			errs = append(errs, err)
 			continue
 		}
 		if err := m.end(ctx, c); err != nil {
@@ -119,14 +131,17 @@ func (m *ChildMounts) EndAll(ctx context.Context) error {
 			return err
 		}
 	}
-	return nil
+	return errors.Join(errs...)
 }
 
 // Abandon gives up the restore at a directory, or removes what an interrupted Create has left in the home.
 func (m *ChildMounts) Abandon(ctx context.Context, dir string) error {
 	name := restoreName(dir)
-	c, err := m.Get(name)
+	c, err := m.entry(name)
 	if err != nil {
+		return err
+	}
+	if c == nil {
 		return os.RemoveAll(m.dir(name))
 	}
 	if err := errors.Join(c.killServers(ctx), c.checkUnused()); err != nil {
@@ -148,9 +163,9 @@ func (m *ChildMounts) Abandon(ctx context.Context, dir string) error {
 
 // KillServers ends the processes of PostgreSQL that use the restore at a directory.
 func (m *ChildMounts) KillServers(ctx context.Context, dir string) error {
-	c, err := m.Get(restoreName(dir))
-	if err != nil { // then it is not mounted
-		return nil
+	c, err := m.entry(restoreName(dir))
+	if c == nil {
+		return err
 	}
 	return c.killServers(ctx)
 }

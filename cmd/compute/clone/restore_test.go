@@ -68,3 +68,18 @@ func TestRestoreThatLacksPagesIsNotUnmounted(t *testing.T) {
 		t.Error("the restore was given up")
 	}
 }
+
+func TestOnlyAnAbsentEntryCountsAsUnmounted(t *testing.T) {
+	h, c := storeRestore(t)
+	m := &ChildMounts{Home: h}
+	results := func() []error {
+		return []error{m.KillServers(t.Context(), c.Dir), m.EndAll(t.Context()), m.Abandon(t.Context(), c.Dir)}
+	}
+	must(t, os.WriteFile(h.spec(c.Name), []byte("{"), 0o600))
+	for _, err := range results() {
+		says(t, err, h.spec(c.Name))
+	}
+	must(t, os.Remove(h.spec(c.Name)))
+	must(t, errors.Join(results()...)) // it is unfinished, and Abandon removes it
+	must(t, errors.Join(results()...))
+}
