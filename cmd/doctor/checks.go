@@ -106,12 +106,12 @@ func primary(r *Report) (list []Fault) {
 	return list
 }
 
-func slots(r *Report) []Fault {
-	list, server := stalled(r, "slot"), followed(r)
+func slots(r *Report) (list []Fault) {
+	server := followed(r)
 	// The attach checks see the setting even without an SQL connection.
 	unbounded := slices.ContainsFunc(r.Primary, func(c *pb.Preflight) bool { return c.Name == "max_slot_wal_keep_size" && c.Remedy != "" })
 	if pg.ServerKind(r.Status.GetFollow().GetKind()) == pg.KindReplay { // the import manages its server
-		return list
+		return nil
 	}
 	importing := takesBaseBackup(r)
 	for _, n := range r.Status.GetNodes() {

@@ -40,9 +40,7 @@ type Store struct {
 	Denied    bool   // it reaches the object store, and may not write there
 	Error     string
 	Backups   *pb.BackupsResponse
-
-	Examined bool // the node has tested its capabilities
-	Problems []*pb.StoreProblem
+	Problems  []*pb.StoreProblem // that the node's test of its capabilities has found
 }
 
 // Clone is a clone and as of when it is.

@@ -44,7 +44,7 @@ func healthy() *Report {
 			Branches: []*pb.BranchHorizon{{Branch: 1, PlannedLsn: 5 << 30, AppliedLsn: 5 << 30, OldestLeaseLsn: 6 << 30, Leases: 1}},
 		},
 		Primary:      []*pb.Preflight{{Name: "wal_level", Level: "ok"}, {Name: "max_wal_senders", Level: "error", Message: "too few are free"}, {Name: "synchronous_standby_names", Level: "warning"}},
-		Stores:       []Store{{Node: "node1", Backups: backups(), Examined: true}, {Node: "node2", Backups: backups(), Examined: true}},
+		Stores:       []Store{{Node: "node1", Backups: backups()}, {Node: "node2", Backups: backups()}},
 		Clones:       []Clone{{Name: "before", Branch: 1, LSN: 6 << 30}},
 		Certificates: []Certificate{{Name: "ann", Ends: now.Add(100 * 24 * time.Hour), Renew: "everpage cert issue ann --role reader"}},
 	}
@@ -127,8 +127,6 @@ func TestEachFault(t *testing.T) {
 		}, "secrets: node2:", "change the password"},
 		{"a duty fails", func(r *Report) { fail(r, "disk") }, "disk: node2:", "the remedy"},
 		{"a duty of a newer release fails", func(r *Report) { fail(r, "unknown") }, "duties: node2:", "the remedy"},
-		{"archive stalled", func(r *Report) { stall(r, "wal", true) }, "lag: node1:", "everpage backup now"},
-		{"hold slot stalled", func(r *Report) { stall(r, "slot", true) }, "slots: node1:", "SQL connection"},
 		{"slot grows without limit", func(r *Report) { second(r).Health.Slots[0] = &pb.SlotHealth{Name: "s", RetainedBytes: 3 << 30} }, "slots: node2:", "max_slot_wal_keep_size"},
 		{"no copy of the key", func(r *Report) { r.Status.Nodes[0].Health.StoreKey, second(r).Health.StoreKey = "a", "a" }, "store key: node1:", "everpage store confirm-copy FILE"},
 		{"another key on one node", func(r *Report) {
@@ -194,11 +192,6 @@ func fail(r *Report, check string) {
 	r.Status.Nodes[1].Health.Duties[0].Failure = &pb.DutyFailure{Check: check, Effect: "it fails", Cause: "an error", Remedy: "the remedy", Fault: true}
 }
 
-func stall(r *Report, stage string, overdue bool) {
-	r.Status.Nodes[0].Health.Duties = nil // as an older release reports it
-	r.Status.Nodes[0].Health.Store = &pb.StoreHealth{Stalls: []*pb.BackupStall{{Stage: stage, What: "it stalls", Cause: "an error", Seconds: 20, Overdue: overdue}}}
-}
-
 // TestNeitherFaultNorOK lists, for situations in which nothing is known to be wrong, the checks that must not say "ok".
 func TestNeitherFaultNorOK(t *testing.T) {
 	for _, c := range []struct {
@@ -215,9 +208,9 @@ func TestNeitherFaultNorOK(t *testing.T) {
 		{"silent node", func(r *Report) { r.Status.Nodes[1].Health = nil }, "nodes? slots? disk? lag? duties? versions? clocks?"},
 		{"shards without a report of damage", func(r *Report) { r.Info.Branches[0].UninspectedShards = 3 }, "damage?"},
 		{"node not reached from here", func(r *Report) { r.Stores[1] = Store{Node: "node2", NodeError: "no route"} }, "object store?"},
-		{"older node", func(r *Report) { r.Stores[1].Examined = false }, "object store?"},
 		{"versioned bucket", func(r *Report) { r.Stores[0].Problems = []*pb.StoreProblem{{What: "versions", Warning: true}} }, "object store!"},
-		{"one failed upload", func(r *Report) { stall(r, "wal", false) }, "lag! duties?"},
+		{"one failed upload", func(r *Report) { failDuty(r.Status.Nodes[0], "archive", "lag", "an error", retries).Fault = false }, "lag!"},
+		{"no duties", func(r *Report) { r.Status.Nodes[0].Health.Duties = nil }, "duties?"},
 		{"archive not listed yet", func(r *Report) { r.Stores[0].Backups.Archive = &pb.WalArchive{LagSeconds: 1e6} }, "archive? lag?"},
 		{"a former leader's lag", func(r *Report) { r.Stores[1].Backups.Archive.LagSeconds = 1e6 }, ""},
 		{"never proved", func(r *Report) { r.Info.Proof = nil }, "proof? production!"},

@@ -63,7 +63,7 @@ func olderData(branches []*pb.Branch) (list []Fault) {
 		switch {
 		case b.Outdated:
 			causes[b.Name] = "its data predates the current masking script"
-		case b.Masking == pb.Masking_MASKING_PRIVILEGES, b.Masking == pb.Masking_MASKING_UNSPECIFIED && b.Masked:
+		case b.Masking == pb.Masking_MASKING_PRIVILEGES:
 			causes[b.Name] = "it was masked before all nodes and SQL endpoints were upgraded from 0.3, so only privileges protect them"
 		}
 	}

@@ -148,37 +148,10 @@ func exposedSecrets(r *Report) (list []Fault) {
 	return list
 }
 
-// stalled reports the given stages of the backup that are not advancing, on nodes of releases that report no duties.
-func stalled(r *Report, stages ...string) (list []Fault) {
-	for _, n := range r.Status.GetNodes() {
-		for _, s := range n.GetHealth().GetStore().GetStalls() {
-			if !slices.Contains(stages, s.Stage) || len(n.Health.Duties) > 0 {
-				continue
-			}
-			f := Fault{
-				Node:    n.Name,
-				Fault:   s.What + " (for " + seconds(s.Seconds) + ")",
-				Cause:   s.Cause,
-				Cure:    "correct that, then run: everpage backup now",
-				warning: !s.Overdue,
-				follows: storeOutages(n.Name),
-			}
-			if s.Stage == "slot" {
-				f.follows = []outage{{of: thePrimary}}
-				f.Cure = "allow the role used by everpage attach to open an SQL connection to the primary: " +
-					"check pg_hba.conf, dbname and the CONNECT privilege"
-			}
-			list = append(list, f)
-		}
-	}
-	return list
-}
-
 // backupLag compares the age of what the object store lacks with the intervals that the nodes were given.
-func backupLag(r *Report) []Fault {
-	list := stalled(r, "wal", "pages")
-	if len(list) > 0 || pg.ServerKind(r.Status.GetFollow().GetKind()) == pg.KindReplay { // imported commits arrive old
-		return list
+func backupLag(r *Report) (list []Fault) {
+	if pg.ServerKind(r.Status.GetFollow().GetKind()) == pg.KindReplay { // imported commits arrive old
+		return nil
 	}
 	archiveEvery, backupEvery := 0.0, maxBackupLag.Seconds() // at least an hour in all, as in the alert rule
 	for _, n := range r.Status.GetNodes() {

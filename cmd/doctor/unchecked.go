@@ -81,8 +81,6 @@ func storeUnchecked(r *Report) (reasons []string) {
 			reasons = append(reasons, "node "+n.Name+" did not report")
 		case r.Stores[i].NodeError != "":
 			reasons = append(reasons, "node "+n.Name+" could not be queried from this machine: "+r.Stores[i].NodeError)
-		case !r.Stores[i].Absent && !r.Stores[i].Examined && !r.Restricted:
-			reasons = append(reasons, "node "+n.Name+" runs a release that does not test the object store's capabilities")
 		}
 	}
 	if !hasStore(r) && len(reasons) == 0 {

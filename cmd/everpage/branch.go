@@ -315,12 +315,7 @@ then names these findings, which --accept permits for as long as the script stay
 			if err != nil {
 				return err
 			}
-			if req.KeepLargeObjects && !b.KeepLargeObjects {
-				err = errors.New("cannot use --keep-large-objects until all nodes run a release that supports it")
-			} else {
-				err = branchinit.Open(ctx, b, f.endpoint, f.timeout)
-			}
-			if err != nil {
+			if err := branchinit.Open(ctx, b, f.endpoint, f.timeout); err != nil {
 				remove := func(ctx context.Context, _ *pageapi.Client, service pb.BranchServiceClient) (*pb.Branch, error) {
 					return service.RemoveBranch(ctx, &pb.RemoveBranchRequest{CreatedUs: b.CreatedUs})
 				}

@@ -207,7 +207,7 @@ func storeOf(ctx context.Context, c *pageapi.Client, n *pb.NodeStatus, mayProbe 
 			return err
 		}
 		probed, err := service.ProbeStore(ctx, &pb.ProbeStoreRequest{Examine: true}, probe.options()...)
-		s.Examined, s.Problems = probed.GetExamined(), probed.GetProblems()
+		s.Problems = probed.GetProblems()
 		s.Denied = status.Code(err) == codes.PermissionDenied
 		return err
 	}()

@@ -37,7 +37,7 @@ type Branch struct {
 	RootCert   string     `json:"root_cert,omitempty"` // the file of the CA that URL names
 
 	Label            string   `json:"label,omitempty"` // the name as it was given, if that differs from the identifier in Name
-	Masking          string   `json:"masking"`         // none, privileges or erased; unspecified if the node is older
+	Masking          string   `json:"masking"`         // none, privileges or erased
 	KeepLargeObjects bool     `json:"keep_large_objects"`
 	Outdated         bool     `json:"outdated"`             // its data predates the current masking script
 	OlderData        []string `json:"older_data,omitempty"` // after reset --init: its descendants

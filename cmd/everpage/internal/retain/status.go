@@ -13,7 +13,7 @@ import (
 type Status struct {
 	Policy
 	Branches []Horizon `json:"branches"`
-	Costs    *Costs    `json:"costs,omitempty"` // older releases do not measure them
+	Costs    *Costs    `json:"costs,omitempty"` // nil for a branch
 }
 
 // Horizon tells where the history of a lineage begins.
