@@ -106,7 +106,8 @@ func (f *Fault) addEffect(found Fault) {
 	if found.Node != "" && !slices.Contains(e.Nodes, found.Node) {
 		e.Nodes = append(e.Nodes, found.Node)
 	}
-	if found.relief != "" && f.outage.of == aNode && !strings.Contains(f.Cure, found.relief) {
+	if found.relief != "" && f.outage.of == aNode && f.relief != found.relief {
+		f.relief = found.relief
 		f.Cure += "; " + found.relief
 	}
 }

@@ -94,6 +94,15 @@ func TestOneCauseIsOneFault(t *testing.T) {
 			failDuty(first(r), "hold-slot", "slots", "connection refused", "allow the role")
 		}, "primary: the node cannot connect to the primary [hold-slot, node1]", "start the primary"},
 		{"the object store", cutStore, "object store: the nodes cannot use the object store [upload, node1, node2]", "everpage backup now"},
+		{"the credentials of all nodes", func(r *Report) {
+			cutStore(r)
+			r.Stores[0].Denied, r.Stores[1].Denied = true, true
+		}, "object store: the object store denies access [upload, node1, node2]", "provide the nodes with"},
+		{"two causes at the object store", func(r *Report) {
+			cutStore(r)
+			r.Stores[0].Denied = true
+		}, "object store node1: the object store denies access [upload, node1]\n" +
+			"object store node2: the node cannot use the object store [upload, node2]", "provide the node with"},
 		{"one node's way to the object store", func(r *Report) {
 			cutStore(r)
 			r.Stores[0].Error = ""

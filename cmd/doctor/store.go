@@ -69,8 +69,16 @@ func afterDeadNodes(r *Report, cure string) string {
 }
 
 func objectStore(r *Report) (list []Fault) {
+	isCommon := allFailAlike(r.Stores)
+	if isCommon {
+		f := storeOutage(r.Stores[0], "the nodes")
+		f.Cause = "on node " + f.Node + ": " + f.Cause
+		f.Node, f.outage.node = "", ""
+		list = append(list, f)
+	}
 	for _, s := range r.Stores {
 		switch {
+		case isCommon: // it is reported above
 		case s.Absent && hasStore(r):
 			list = append(list, Fault{
 				Node:  s.Node,
@@ -78,23 +86,8 @@ func objectStore(r *Report) (list []Fault) {
 				Cause: "it was started without --store",
 				Cure:  "restart all nodes with the same --store URL",
 			})
-		case s.Denied:
-			list = append(list, Fault{
-				Node: s.Node, Fault: "the object store denies access", Cause: s.Error,
-				Cure: "provide the node with credentials that can list, read, write and delete objects: " +
-					"a role, the shared credentials file, or AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY (these require a restart). " +
-					"Then run: everpage backup now",
-				outage: outage{theStore, s.Node},
-			})
-		case s.Error != "":
-			list = append(list, Fault{
-				Node:  s.Node,
-				Fault: "the node cannot use the object store",
-				Cause: s.Error,
-				Cure:  "correct that, then run: everpage backup now",
-
-				outage: outage{theStore, s.Node},
-			})
+		case s.fails():
+			list = append(list, storeOutage(s, "the node"))
 		case s.Backups.GetRestoreError() != "":
 			list = append(list, Fault{
 				Node:  s.Node,
@@ -109,27 +102,31 @@ func objectStore(r *Report) (list []Fault) {
 			}
 		}
 	}
-	return mergeStoreOutages(list, len(r.Stores))
+	return list
 }
 
-// mergeStoreOutages makes one fault of those of several nodes, if all that were asked fail in the same way. Then the
-// cause is the object store, and not a node.
-func mergeStoreOutages(list []Fault, asked int) []Fault {
-	isOutage := func(f Fault) bool { return f.outage.of == theStore }
-	first := slices.IndexFunc(list, isOutage)
-	if first < 0 || asked < 2 {
-		return list
+func (s Store) fails() bool { return s.Denied || s.Error != "" }
+
+// allFailAlike reports whether several nodes were asked, and all fail in the same way. Then the cause is the object store,
+// and not a node.
+func allFailAlike(stores []Store) bool {
+	differs := func(s Store) bool { return !s.fails() || s.Denied != stores[0].Denied }
+	return len(stores) > 1 && !slices.ContainsFunc(stores, differs)
+}
+
+// storeOutage reports a node that fails to use the object store. who is "the node" or "the nodes".
+func storeOutage(s Store, who string) Fault {
+	f := Fault{
+		Node: s.Node, Fault: who + " cannot use the object store", Cause: s.Error, Cure: "correct that, then run: everpage backup now",
+		outage: outage{theStore, s.Node},
 	}
-	merged := list[first]
-	others := slices.DeleteFunc(slices.Clone(list), func(f Fault) bool { return isOutage(f) && f.Fault == merged.Fault })
-	if len(list)-len(others) < asked {
-		return list
+	if s.Denied {
+		f.Fault = "the object store denies access"
+		f.Cure = "provide " + who + " with credentials that can list, read, write and delete objects: " +
+			"a role, the shared credentials file, or AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY (these require a restart). " +
+			"Then run: everpage backup now"
 	}
-	merged.Fault = strings.Replace(merged.Fault, "the node ", "the nodes ", 1)
-	merged.Cause = "on node " + merged.Node + ": " + merged.Cause
-	merged.Cure = strings.Replace(merged.Cure, "the node ", "the nodes ", 1)
-	merged.Node, merged.outage.node = "", ""
-	return slices.Insert(others, 0, merged)
+	return f
 }
 
 func hasExposedSecret(r *Report) bool { return len(exposedSecrets(r)) > 0 }
