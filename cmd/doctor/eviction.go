@@ -185,14 +185,14 @@ func roomForWAL(r *Report) (room int64, known bool) {
 // limitSlots returns the statements that keep slots from filling the disk.
 func limitSlots(r *Report) string {
 	if room, known := roomForWAL(r); known {
-		return fmt.Sprintf("ALTER SYSTEM SET max_slot_wal_keep_size = '%dMB'; SELECT pg_reload_conf();", max(1, room/2>>20))
+		return setOnServer("max_slot_wal_keep_size", fmt.Sprintf("%dMB", max(1, room/2>>20)))
 	}
-	return "ALTER SYSTEM SET max_slot_wal_keep_size = '64GB'; SELECT pg_reload_conf(); (adjust the size to the space available for pg_wal)"
+	return setOnServer("max_slot_wal_keep_size", "64GB") + " (adjust the size to the space available for pg_wal)"
 }
 
 // raiseSlots says how to let slots retain more.
 func raiseSlots(r *Report, limit uint64) string {
-	cure := "on the " + followed(r) + ": ALTER SYSTEM SET max_slot_wal_keep_size = '" + size(limit) + "'; SELECT pg_reload_conf();"
+	cure := "on the " + followed(r) + ": " + setOnServer("max_slot_wal_keep_size", size(limit))
 	if room, known := roomForWAL(r); known && int64(limit) > room {
 		return fmt.Sprintf("enlarge the primary's disk by %s; then %s", pg.PrettySize(int64(limit)-room), cure)
 	}

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"everpage/cmd/internal/advice"
+	"everpage/cmd/internal/session"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 )
 
@@ -55,9 +56,12 @@ func needsNodes(r *Report, setting string) bool {
 	return setting != "" && others < quorum
 }
 
-func setStandbyNames(setting string) string {
-	return fmt.Sprintf("ALTER SYSTEM SET synchronous_standby_names = '%s'; SELECT pg_reload_conf();", strings.ReplaceAll(setting, "'", "''"))
+// setOnServer returns the statements that change a setting of a running server.
+func setOnServer(name, value string) string {
+	return "ALTER SYSTEM SET " + name + " = " + session.Literal(value) + "; SELECT pg_reload_conf();"
 }
+
+func setStandbyNames(setting string) string { return setOnServer("synchronous_standby_names", setting) }
 
 // newHistory returns the steps that start a new history. The nodes refuse that while commits wait for them.
 func newHistory(r *Report) string {
@@ -112,7 +116,7 @@ func asynchronousFaults(r *Report) []Fault {
 func suggestedQuorum(nodes []*pb.NodeStatus) string {
 	var direct, fed, down []string
 	for _, n := range nodes {
-		name := `"` + n.Name + `"`
+		name := `"` + n.Name + `"` // a node's name has only letters, digits and underscores
 		switch {
 		case !n.Alive:
 			down = append(down, name)

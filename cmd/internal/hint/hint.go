@@ -11,6 +11,8 @@ import (
 	"strings"
 	"unicode"
 	"unicode/utf8"
+
+	"github.com/jackc/pgx/v5"
 )
 
 // sourceCommands are the commands that are about one source. An entry includes its subcommands.
@@ -137,5 +139,5 @@ func Capitals(name string) string {
 	if strings.Contains(name, `"`) || name == strings.ToLower(name) {
 		return ""
 	}
-	return "; if the name has capitals, quote it for both the shell and SQL: " + QuoteName(`"`+strings.ReplaceAll(name, ".", `"."`)+`"`)
+	return "; if the name has capitals, quote it for both the shell and SQL: " + QuoteName(pgx.Identifier(strings.Split(name, ".")).Sanitize())
 }

@@ -9,6 +9,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/jackc/pgx/v5"
+
 	"everpage/deploy/test/pgtest"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal/stream"
@@ -19,7 +21,7 @@ func TestScriptPreparesServer(t *testing.T) {
 	const odd = "a'b\"c\\ :d $$ `e` %s,é"
 	const password = "it's \\ sécret²"
 	s := pgtest.New(t, pgtest.Config{})
-	s.MustSQL(t, "postgres", `CREATE DATABASE "`+strings.ReplaceAll(odd, `"`, `""`)+`"`)
+	s.MustSQL(t, "postgres", "CREATE DATABASE "+pgx.Identifier{odd}.Sanitize())
 	hba := filepath.Join(s.DataDir(), "pg_hba.conf")
 	if err := os.WriteFile(hba, []byte("local all postgres trust\nhost all postgres all trust"), 0o600); err != nil {
 		t.Fatal(err)
