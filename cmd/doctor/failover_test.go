@@ -33,3 +33,17 @@ func TestPausedPrimaryIsNotToBeRestored(t *testing.T) {
 		t.Errorf("faults: %+v", list)
 	}
 }
+
+func TestSilentPrimaryIsAFaultUnlessASpareIsReady(t *testing.T) {
+	for problem, warning := range map[string]bool{"": true, "it lacks PostgreSQL": false} {
+		r := healthy()
+		r.Status.Primary = &pb.PrimaryStatus{SilentPart: "server", View: &pb.PrimaryView{
+			Phase: pb.PrimaryView_PHASE_MANAGED, Holder: &pb.PrimaryCopy{Name: "db1"}, Spares: []*pb.PrimaryCopy{{Name: "db2", Problem: problem}},
+		}}
+		list := failover(r)
+		i := slices.IndexFunc(list, func(f Fault) bool { return f.Fault == "the primary does not respond" })
+		if i < 0 || list[i].warning != warning || !strings.HasPrefix(list[i].Cause, "the server on db1 ") {
+			t.Errorf("with the spare's problem %q: %+v", problem, list)
+		}
+	}
+}
