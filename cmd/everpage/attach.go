@@ -12,6 +12,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"everpage/cmd/everpage/internal/call"
 	"everpage/cmd/everpage/internal/prepare"
 	"everpage/cmd/internal/sources"
 	"everpage/cmd/internal/values"
@@ -171,13 +172,9 @@ func (a *attachFlags) runAccept(cmd *cobra.Command, g *globals, args []string) e
 		return err
 	}
 	defer client.Close()
-	admin, address, err := client.Admin(cmd.Context())
+	resp, err := call.Admin(cmd.Context(), client, pb.AdminServiceClient.AcceptServer, &pb.AcceptServerRequest{Address: a.accept, NewHistory: a.newHistory})
 	if err != nil {
 		return err
-	}
-	resp, err := admin.AcceptServer(cmd.Context(), &pb.AcceptServerRequest{Address: a.accept, NewHistory: a.newHistory})
-	if err != nil {
-		return pageapi.CallError(address, err)
 	}
 	resp.Checks = append([]*pb.Preflight{}, resp.Checks...) // an array in JSON
 	return a.report(cmd, g, client, resp, false)
@@ -234,13 +231,9 @@ func attach(ctx context.Context, g *globals, client *pageapi.Client, req *pb.Att
 			return resp, true, err
 		}
 	}
-	admin, address, err := client.Admin(ctx)
-	if err != nil {
-		return nil, false, err
-	}
 	req.SourceImplied = g.source == ""
-	resp, err := admin.Attach(ctx, req)
-	return resp, false, pageapi.CallError(address, err)
+	resp, err := call.Admin(ctx, client, pb.AdminServiceClient.Attach, req)
+	return resp, false, err
 }
 
 func addSource(ctx context.Context, g *globals, req *pb.AttachRequest) (*pb.AttachResponse, error) {

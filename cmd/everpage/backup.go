@@ -52,21 +52,15 @@ includes an error.`,
   everpage backup list -o json`,
 			Args: cobra.NoArgs,
 			RunE: func(cmd *cobra.Command, _ []string) error {
-				return g.withClient(cmd.Context(), func(ctx context.Context, c *pageapi.Client) error {
-					service, address, err := c.Backup(ctx)
-					if err != nil {
-						return err
-					}
-					resp, err := service.Backups(ctx, &pb.BackupsRequest{})
-					if err != nil {
-						return pageapi.CallError(address, err)
-					}
-					v := backups.StateOf(resp)
-					if err := g.print(cmd.OutOrStdout(), v, func(w io.Writer) error { return writeBackups(v, w) }); err != nil {
-						return err
-					}
-					return v.Err()
-				})
+				resp, err := callBackup(cmd.Context(), g, pb.BackupServiceClient.Backups, &pb.BackupsRequest{})
+				if err != nil {
+					return err
+				}
+				v := backups.StateOf(resp)
+				if err := g.print(cmd.OutOrStdout(), v, func(w io.Writer) error { return writeBackups(v, w) }); err != nil {
+					return err
+				}
+				return v.Err()
 			},
 		},
 		newBackupNow(g),

@@ -18,7 +18,6 @@ import (
 	"everpage/backup/store"
 	"everpage/backup/storecopy"
 	"everpage/cmd/internal/values"
-	"everpage/pageapi"
 	"everpage/pageapi/copyrecord"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 )
@@ -147,9 +146,12 @@ func (b *backupCopy) options(ctx context.Context, destination string) (storecopy
 		return opt, usageError{fmt.Errorf("cannot copy to %s: %w", opt.To, store.ErrPast)}
 	}
 	if b.fromStore == "" && b.store == "" {
-		if err := b.g.withClient(ctx, b.askNode); err != nil {
+		settings, err := callBackup(ctx, b.g, pb.BackupServiceClient.StoreSettings, &pb.StoreSettingsRequest{})
+		if err != nil {
 			return opt, fmt.Errorf("could not ask a node for its object store (--store and --from-store need none): %w", err)
 		}
+		b.store = settings.Url
+		b.keyFile = cmp.Or(b.keyFile, settings.KeyFile)
 	}
 	opt.From, err = store.Open(ctx, strings.TrimSpace(cmp.Or(b.fromStore, b.store)))
 	if err != nil {
@@ -162,21 +164,6 @@ func (b *backupCopy) options(ctx context.Context, destination string) (storecopy
 		}
 	}
 	return opt, nil
-}
-
-// askNode takes over the node's settings.
-func (b *backupCopy) askNode(ctx context.Context, c *pageapi.Client) error {
-	service, address, err := c.Backup(ctx)
-	if err != nil {
-		return err
-	}
-	settings, err := service.StoreSettings(ctx, &pb.StoreSettingsRequest{})
-	if err != nil {
-		return pageapi.CallError(address, err)
-	}
-	b.store = settings.Url
-	b.keyFile = cmp.Or(b.keyFile, settings.KeyFile)
-	return nil
 }
 
 func (b *backupCopy) write(w io.Writer, v backupCopyView) error {
@@ -204,16 +191,10 @@ Its objects stay, and the next "everpage backup copy" to that URL records it aga
 			if location == "" {
 				return usageError{errors.New(`invalid URL: use one that "everpage backup list" shows`)}
 			}
-			return g.withClient(cmd.Context(), func(ctx context.Context, c *pageapi.Client) error {
-				service, address, err := c.Backup(ctx)
-				if err != nil {
-					return err
-				}
-				if _, err := service.RecordCopy(ctx, &pb.RecordCopyRequest{Location: location, Forget: true}); err != nil {
-					return pageapi.CallError(address, err)
-				}
-				return g.printf(cmd.OutOrStdout(), map[string]string{"forgotten": location}, "forgot the copy in %s; its objects were not deleted\n", location)
-			})
+			if _, err := callBackup(cmd.Context(), g, pb.BackupServiceClient.RecordCopy, &pb.RecordCopyRequest{Location: location, Forget: true}); err != nil {
+				return err
+			}
+			return g.printf(cmd.OutOrStdout(), map[string]string{"forgotten": location}, "forgot the copy in %s; its objects were not deleted\n", location)
 		},
 	}
 }

@@ -92,12 +92,9 @@ func publishFile(path string, content []byte) error {
 
 // authorities returns the certificates of the cluster's trusted authorities in PEM.
 func (g *globals) authorities(ctx context.Context) (text []byte, err error) {
-	err = g.ofCluster().withAdmin(ctx, func(ctx context.Context, admin pb.AdminServiceClient) error {
-		resp, err := admin.ListAuthorities(ctx, &pb.ListAuthoritiesRequest{})
-		for _, der := range resp.GetAuthorities() {
-			text = append(text, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der})...)
-		}
-		return err
-	})
+	resp, err := callAdmin(ctx, g.ofCluster(), pb.AdminServiceClient.ListAuthorities, &pb.ListAuthoritiesRequest{})
+	for _, der := range resp.GetAuthorities() {
+		text = append(text, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der})...)
+	}
 	return text, err
 }

@@ -85,17 +85,15 @@ Copy the file to the new machine, and start the node there:
   everpage node token --nodes 2 --life 10m > token`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return g.withAdmin(cmd.Context(), func(ctx context.Context, admin pb.AdminServiceClient) error {
-				t, err := admin.MakeToken(ctx, &pb.MakeTokenRequest{Seconds: uint64(life / time.Second), Nodes: nodes})
-				if err != nil {
-					return err
-				}
-				v := struct {
-					Token   string    `json:"token"`
-					Expires time.Time `json:"expires"`
-				}{t.Token, time.Now().Add(life).Truncate(time.Second)}
-				return g.printf(cmd.OutOrStdout(), v, "%s\n", v.Token)
-			})
+			t, err := callAdmin(cmd.Context(), g, pb.AdminServiceClient.MakeToken, &pb.MakeTokenRequest{Seconds: uint64(life / time.Second), Nodes: nodes})
+			if err != nil {
+				return err
+			}
+			v := struct {
+				Token   string    `json:"token"`
+				Expires time.Time `json:"expires"`
+			}{t.Token, time.Now().Add(life).Truncate(time.Second)}
+			return g.printf(cmd.OutOrStdout(), v, "%s\n", v.Token)
 		},
 	}
 	values.SpanVar(c.Flags(), &life, "life", "`duration` for which the token is valid")
@@ -140,11 +138,9 @@ func (g *globals) rotate(use, short, long string, r *pb.RotateSecretsRequest) *c
 	return &cobra.Command{
 		Use: use, Short: short, Long: long, Example: "  everpage cert " + use, Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return g.withAdmin(cmd.Context(), func(ctx context.Context, admin pb.AdminServiceClient) error {
-				r.First = use == "init"
-				_, err := admin.RotateSecrets(ctx, r)
-				return err
-			})
+			r.First = use == "init"
+			_, err := callAdmin(cmd.Context(), g, pb.AdminServiceClient.RotateSecrets, r)
+			return err
 		},
 	}
 }
@@ -302,37 +298,35 @@ func newCertList(g *globals) *cobra.Command {
   everpage cert list -o json`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return g.withAdmin(cmd.Context(), func(ctx context.Context, admin pb.AdminServiceClient) error {
-				a, err := admin.ListCertificates(ctx, &pb.ListCertificatesRequest{})
-				if err != nil {
-					return err
+			a, err := callAdmin(cmd.Context(), g, pb.AdminServiceClient.ListCertificates, &pb.ListCertificatesRequest{})
+			if err != nil {
+				return err
+			}
+			list := []certificateView{}
+			for _, c := range a.Certificates {
+				v := certificateView{Name: c.Name, Role: c.Role, Expires: time.Unix(c.Expires, 0), State: "valid", Serial: c.Serial, Sources: c.Sources}
+				switch {
+				case c.Revoked:
+					v.State = "revoked"
+				case time.Now().After(v.Expires):
+					v.State = "expired"
 				}
-				list := []certificateView{}
-				for _, c := range a.Certificates {
-					v := certificateView{Name: c.Name, Role: c.Role, Expires: time.Unix(c.Expires, 0), State: "valid", Serial: c.Serial, Sources: c.Sources}
-					switch {
-					case c.Revoked:
-						v.State = "revoked"
-					case time.Now().After(v.Expires):
-						v.State = "expired"
-					}
-					list = append(list, v)
+				list = append(list, v)
+			}
+			return g.print(cmd.OutOrStdout(), list, func(w io.Writer) error {
+				rows := [][]string{{"NAME", "ROLE", "EXPIRES", "STATE", "SERIAL"}}
+				limits := slices.ContainsFunc(list, func(v certificateView) bool { return len(v.Sources) > 0 })
+				if limits {
+					rows[0] = append(rows[0], "SOURCES")
 				}
-				return g.print(cmd.OutOrStdout(), list, func(w io.Writer) error {
-					rows := [][]string{{"NAME", "ROLE", "EXPIRES", "STATE", "SERIAL"}}
-					limits := slices.ContainsFunc(list, func(v certificateView) bool { return len(v.Sources) > 0 })
+				for _, v := range list {
+					row := []string{v.Name, v.Role, v.Expires.Format(time.DateTime), v.State, v.Serial}
 					if limits {
-						rows[0] = append(rows[0], "SOURCES")
+						row = append(row, cmp.Or(strings.Join(v.Sources, ","), "(all)"))
 					}
-					for _, v := range list {
-						row := []string{v.Name, v.Role, v.Expires.Format(time.DateTime), v.State, v.Serial}
-						if limits {
-							row = append(row, cmp.Or(strings.Join(v.Sources, ","), "(all)"))
-						}
-						rows = append(rows, row)
-					}
-					return columns(w, rows...)
-				})
+					rows = append(rows, row)
+				}
+				return columns(w, rows...)
 			})
 		},
 	}
@@ -357,10 +351,8 @@ certificate left are closed, and their sessions are terminated.`,
 			if (r.Name == "") == (r.Serial == "") {
 				return usageError{errors.New("specify either a certificate name or --serial")}
 			}
-			return g.withAdmin(cmd.Context(), func(ctx context.Context, admin pb.AdminServiceClient) error {
-				_, err := admin.RevokeCertificate(ctx, r)
-				return err
-			})
+			_, err := callAdmin(cmd.Context(), g, pb.AdminServiceClient.RevokeCertificate, r)
+			return err
 		},
 	}
 	c.Flags().StringVar(&serial, "serial", "", "serial `number` of the certificate, as shown by \"everpage cert list\"")

@@ -2,7 +2,6 @@ package main
 
 import (
 	"cmp"
-	"context"
 
 	"github.com/spf13/cobra"
 
@@ -30,13 +29,11 @@ After "everpage cert rotate-ca", a token admits no new machine once the old auth
 		RunE: func(cmd *cobra.Command, args []string) error {
 			_, exported, _ := fromEnv("source")
 			req := &pb.MakePrimaryTokenRequest{Name: args[0], Source: cmp.Or(source, exported, pageapi.DefaultSource)}
-			return g.withAdmin(cmd.Context(), func(ctx context.Context, admin pb.AdminServiceClient) error {
-				t, err := admin.MakePrimaryToken(ctx, req)
-				if err != nil {
-					return err
-				}
-				return g.printf(cmd.OutOrStdout(), map[string]string{"token": t.Token, "source": req.Source}, "%s\n", t.Token)
-			})
+			t, err := callAdmin(cmd.Context(), g, pb.AdminServiceClient.MakePrimaryToken, req)
+			if err != nil {
+				return err
+			}
+			return g.printf(cmd.OutOrStdout(), map[string]string{"token": t.Token, "source": req.Source}, "%s\n", t.Token)
 		},
 	}
 	c.Flags().StringVar(&source, "source", "", "`name` of the source whose primary the machines run (default: the source named default)")

@@ -191,10 +191,8 @@ Reads continue during the move.
 			if !home {
 				req.To = args[1]
 			}
-			return g.withAdmin(cmd.Context(), func(ctx context.Context, admin pb.AdminServiceClient) error {
-				_, err := admin.MoveChunk(ctx, req)
-				return err
-			})
+			_, err = callAdmin(cmd.Context(), g, pb.AdminServiceClient.MoveChunk, req)
+			return err
 		},
 	}
 	rel.flags(c.Flags())

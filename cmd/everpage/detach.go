@@ -7,7 +7,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"everpage/pageapi"
+	"everpage/cmd/everpage/internal/call"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 )
 
@@ -46,15 +46,7 @@ func detach(ctx context.Context, g *globals, force, abandon bool) (*pb.DetachRes
 		return nil, err
 	}
 	defer client.Close()
-	admin, address, err := client.Admin(ctx)
-	if err != nil {
-		return nil, err
-	}
-	resp, err := admin.Detach(ctx, &pb.DetachRequest{KeepData: true, Force: force, AbandonMounts: abandon})
-	if err != nil {
-		return nil, pageapi.CallError(address, err)
-	}
-	return resp, nil
+	return call.Admin(ctx, client, pb.AdminServiceClient.Detach, &pb.DetachRequest{KeepData: true, Force: force, AbandonMounts: abandon})
 }
 
 func printDetached(w io.Writer, resp *pb.DetachResponse) {

@@ -9,6 +9,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"everpage/cmd/everpage/internal/call"
 	"everpage/cmd/everpage/internal/sourcelist"
 	"everpage/cmd/internal/values"
 	"everpage/cmd/target"
@@ -67,13 +68,9 @@ column OBJECT STORE counts pages, not WAL.`,
 			}
 			return g.withClient(cmd.Context(), func(ctx context.Context, c *pageapi.Client) error {
 				return g.printSources(ctx, c, cmd.OutOrStdout(), sourcelist.Usage, func(among amongSources) (detail, error) {
-					service, address, err := c.Backup(ctx)
+					resp, err := call.Backup(ctx, c, pb.BackupServiceClient.DiskUsage, &pb.DiskUsageRequest{Branch: number})
 					if err != nil {
 						return detail{}, err
-					}
-					resp, err := service.DiskUsage(ctx, &pb.DiskUsageRequest{Branch: number})
-					if err != nil {
-						return detail{}, pageapi.CallError(address, err)
 					}
 					v := usageOf(resp, top)
 					v.amongSources = among

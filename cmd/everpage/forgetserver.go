@@ -1,8 +1,6 @@
 package main
 
 import (
-	"context"
-
 	"github.com/spf13/cobra"
 
 	pb "everpage/pageapi/pagepb/everpage/v1"
@@ -17,13 +15,11 @@ Use this if the server is gone for good. ADDRESS is as "everpage doctor" prints 
 		Example: "  everpage cluster forget-server db1.example:5432",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return g.withAdmin(cmd.Context(), func(ctx context.Context, admin pb.AdminServiceClient) error {
-				resp, err := admin.ForgetServer(ctx, &pb.ForgetServerRequest{Address: args[0]})
-				if err != nil {
-					return err
-				}
-				return g.printf(cmd.OutOrStdout(), resp, "the slots on %s are forgotten; if the server returns, run this on it:\n  %s\n", args[0], resp.Sql)
-			})
+			resp, err := callAdmin(cmd.Context(), g, pb.AdminServiceClient.ForgetServer, &pb.ForgetServerRequest{Address: args[0]})
+			if err != nil {
+				return err
+			}
+			return g.printf(cmd.OutOrStdout(), resp, "the slots on %s are forgotten; if the server returns, run this on it:\n  %s\n", args[0], resp.Sql)
 		},
 	}
 }

@@ -12,6 +12,7 @@ import (
 	"everpage/cmd/internal/values"
 	"everpage/cmd/target"
 	"everpage/pageapi"
+	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal/pg"
 )
 
@@ -58,25 +59,22 @@ func (g *globals) oldestTargets(ctx context.Context) (lines []string, err error)
 	if err := g.awaitFirstCommits(ctx); err != nil {
 		return nil, err
 	}
-	err = g.withClient(ctx, func(ctx context.Context, client *pageapi.Client) error {
-		info, err := sources.Info(ctx, client)
-		if err != nil {
-			return err
+	info, err := callAdmin(ctx, g, pb.AdminServiceClient.Info, &pb.InfoRequest{})
+	if err != nil {
+		return nil, err
+	}
+	for _, b := range info.Branches {
+		if b.OldestLsn == 0 || b.Expired || b.DroppedHours != 0 {
+			continue
 		}
-		for _, b := range info.Branches {
-			if b.OldestLsn == 0 || b.Expired || b.DroppedHours != 0 {
-				continue
-			}
-			line := fmt.Sprintf("lineage %d is recoverable from %s", b.Number, pg.LSN(b.OldestLsn))
-			if b.OldestTimeUs != nil {
-				line += ", and its oldest time is " + values.Time(pg.Timestamp(*b.OldestTimeUs))
-			}
-			lines = append(lines, line)
+		line := fmt.Sprintf("lineage %d is recoverable from %s", b.Number, pg.LSN(b.OldestLsn))
+		if b.OldestTimeUs != nil {
+			line += ", and its oldest time is " + values.Time(pg.Timestamp(*b.OldestTimeUs))
 		}
-		return nil
-	})
-	if err != nil || g.branch != "" {
-		return lines, err
+		lines = append(lines, line)
+	}
+	if g.branch != "" {
+		return lines, nil
 	}
 	points, err := listPoints(ctx, g)
 	for _, p := range points {

@@ -8,6 +8,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"everpage/cmd/everpage/internal/call"
 	"everpage/cmd/internal/values"
 	"everpage/pageapi"
 	pb "everpage/pageapi/pagepb/everpage/v1"
@@ -47,15 +48,14 @@ and changes nothing.`,
   everpage gc -o json`,
 		Args: cobra.NoArgs,
 		RunE: g.connected(func(cmd *cobra.Command, _ []string, client *pageapi.Client) error {
-			service, address, err := client.Backup(cmd.Context())
+			resp, err := call.Backup(cmd.Context(), client, pb.BackupServiceClient.CollectGarbage, &pb.CollectGarbageRequest{DryRun: dryRun})
 			if err != nil {
 				return err
 			}
-			resp, err := service.CollectGarbage(cmd.Context(), &pb.CollectGarbageRequest{DryRun: dryRun})
-			if err != nil {
-				return pageapi.CallError(address, err)
+			v := gcView{
+				Horizon: pg.LSN(resp.HorizonLsn), Local: []garbageView{}, Objects: append([]string{}, resp.Objects...),
+				Bytes: resp.Bytes, Store: resp.Store, DryRun: dryRun,
 			}
-			v := gcView{Horizon: pg.LSN(resp.HorizonLsn), Local: []garbageView{}, Objects: append([]string{}, resp.Objects...), Bytes: resp.Bytes, Store: resp.Store, DryRun: dryRun}
 			var failed error
 			for _, l := range resp.Local {
 				v.Local = append(v.Local, garbageView{l.Node, l.Branch, pg.LSN(l.HorizonLsn), l.SeenBytes, l.GoneBytes, l.GoneVersions, l.Error})

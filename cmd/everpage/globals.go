@@ -19,6 +19,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"everpage/cluster/link"
+	"everpage/cmd/everpage/internal/call"
 	"everpage/cmd/everpage/internal/fromstore"
 	"everpage/cmd/everpage/internal/pathflag"
 	"everpage/cmd/internal/hint"
@@ -26,6 +27,7 @@ import (
 	"everpage/cmd/internal/values"
 	"everpage/cmd/node"
 	"everpage/pageapi"
+	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal/pg"
 )
 
@@ -240,6 +242,24 @@ func (g *globals) withClient(ctx context.Context, fn func(context.Context, *page
 		}
 	}
 	return fn(ctx, c)
+}
+
+// callAdmin is call.Admin with a client of its own, within --timeout.
+func callAdmin[Req, Resp any](ctx context.Context, g *globals, method call.Method[pb.AdminServiceClient, Req, Resp], req *Req) (resp *Resp, err error) {
+	err = g.withClient(ctx, func(ctx context.Context, c *pageapi.Client) (err error) {
+		resp, err = call.Admin(ctx, c, method, req)
+		return err
+	})
+	return resp, err
+}
+
+// callBackup is the same for call.Backup.
+func callBackup[Req, Resp any](ctx context.Context, g *globals, method call.Method[pb.BackupServiceClient, Req, Resp], req *Req) (resp *Resp, err error) {
+	err = g.withClient(ctx, func(ctx context.Context, c *pageapi.Client) (err error) {
+		resp, err = call.Backup(ctx, c, method, req)
+		return err
+	})
+	return resp, err
 }
 
 // ofCluster returns a copy that selects no source.

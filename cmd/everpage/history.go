@@ -13,6 +13,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"everpage/cmd/everpage/internal/call"
 	"everpage/cmd/internal/sources"
 	"everpage/cmd/internal/values"
 	"everpage/cmd/target"
@@ -109,14 +110,12 @@ times, and its size on the node and in the object store.`,
 		Example: "  everpage history list",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return g.withClient(cmd.Context(), func(ctx context.Context, c *pageapi.Client) error {
-				info, err := sources.Info(ctx, c)
-				if err != nil {
-					return err
-				}
-				v := historyViews(info.Branches)
-				return g.print(cmd.OutOrStdout(), v, func(w io.Writer) error { return printHistories(w, v, g.currentLabel(cmd.Context())) })
-			})
+			info, err := callAdmin(cmd.Context(), g, pb.AdminServiceClient.Info, &pb.InfoRequest{})
+			if err != nil {
+				return err
+			}
+			v := historyViews(info.Branches)
+			return g.print(cmd.OutOrStdout(), v, func(w io.Writer) error { return printHistories(w, v, g.currentLabel(cmd.Context())) })
 		},
 	}
 }
@@ -219,15 +218,11 @@ func newHistoryUndrop(g *globals) *cobra.Command {
 				return err
 			}
 			return g.withClient(cmd.Context(), func(ctx context.Context, c *pageapi.Client) error {
-				admin, address, err := c.Admin(ctx)
-				if err != nil {
-					return err
-				}
 				if _, err := descendants(ctx, c, branch); err != nil {
 					return err
 				}
-				_, err = admin.DropHistory(ctx, &pb.DropHistoryRequest{Branch: branch, Undo: true})
-				return pageapi.CallError(address, err)
+				_, err := call.Admin(ctx, c, pb.AdminServiceClient.DropHistory, &pb.DropHistoryRequest{Branch: branch, Undo: true})
+				return err
 			})
 		},
 	}

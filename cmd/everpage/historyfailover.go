@@ -12,6 +12,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"everpage/cluster/command"
+	"everpage/cmd/everpage/internal/call"
 	"everpage/cmd/target"
 	"everpage/pageapi"
 	"everpage/pageapi/datadir"
@@ -45,16 +46,14 @@ After "everpage detach" of a database that "everpage primary" has run, this comm
 					return err
 				}
 			}
-			return g.withAdmin(cmd.Context(), func(ctx context.Context, admin pb.AdminServiceClient) error {
-				if _, err := admin.HandOver(ctx, req); err != nil {
-					return err
-				}
-				text := `"everpage primary" takes over at the primary's next clean shutdown; keep that server stopped then`
-				if req.Cancel {
-					text = `"everpage primary" will not take over`
-				}
-				return g.printf(cmd.OutOrStdout(), map[string]bool{"handed_over": !req.Cancel}, "%s\n", text)
-			})
+			if _, err := callAdmin(cmd.Context(), g, pb.AdminServiceClient.HandOver, req); err != nil {
+				return err
+			}
+			text := `"everpage primary" takes over at the primary's next clean shutdown; keep that server stopped then`
+			if req.Cancel {
+				text = `"everpage primary" will not take over`
+			}
+			return g.printf(cmd.OutOrStdout(), map[string]bool{"handed_over": !req.Cancel}, "%s\n", text)
 		}),
 	}
 	c.Flags().BoolVar(&req.Cancel, "cancel", false, "withdraw the permission")
@@ -93,13 +92,11 @@ and any commits that only a missing machine has are lost.`,
 		Example: `  everpage history resume`,
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return g.withAdmin(cmd.Context(), func(ctx context.Context, admin pb.AdminServiceClient) error {
-				if _, err := admin.ConfirmRecovery(ctx, &pb.ConfirmRecoveryRequest{}); err != nil {
-					return err
-				}
-				const text = `the nodes wait for no other machine; if none of the rest has the primary, "everpage doctor" says how to go on`
-				return g.printf(cmd.OutOrStdout(), map[string]bool{"resumed": true}, "%s\n", g.hint(text))
-			})
+			if _, err := callAdmin(cmd.Context(), g, pb.AdminServiceClient.ConfirmRecovery, &pb.ConfirmRecoveryRequest{}); err != nil {
+				return err
+			}
+			const text = `the nodes wait for no other machine; if none of the rest has the primary, "everpage doctor" says how to go on`
+			return g.printf(cmd.OutOrStdout(), map[string]bool{"resumed": true}, "%s\n", g.hint(text))
 		},
 	}
 }
@@ -202,12 +199,8 @@ func (f *failOver) run(ctx context.Context, w io.Writer, client *pageapi.Client)
 func (f *failOver) send(ctx context.Context, client *pageapi.Client, req *pb.OrderFailoverRequest) error {
 	ctx, cancel := context.WithTimeout(ctx, f.g.timeout)
 	defer cancel()
-	admin, address, err := client.Admin(ctx)
-	if err != nil {
-		return err
-	}
-	_, err = admin.OrderFailover(ctx, req)
-	return pageapi.CallError(address, err)
+	_, err := call.Admin(ctx, client, pb.AdminServiceClient.OrderFailover, req)
+	return err
 }
 
 // await returns the view once an order has ended, and the successor accepts connections. It says once if that takes long.

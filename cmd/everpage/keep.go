@@ -51,13 +51,10 @@ these files; if there are more, the oldest points get the nearest later version.
 
 func listPoints(ctx context.Context, g *globals) ([]retain.Point, error) {
 	points := []retain.Point{}
-	err := g.withBackup(ctx, func(ctx context.Context, service pb.BackupServiceClient) error {
-		resp, err := service.ListPoints(ctx, &pb.ListPointsRequest{})
-		for _, p := range resp.GetPoints() {
-			points = append(points, retain.PointOf(p))
-		}
-		return err
-	})
+	resp, err := callBackup(ctx, g, pb.BackupServiceClient.ListPoints, &pb.ListPointsRequest{})
+	for _, p := range resp.GetPoints() {
+		points = append(points, retain.PointOf(p))
+	}
 	return points, err
 }
 
@@ -95,14 +92,12 @@ NAME starts with a letter, and has up to 63 letters, digits, underscores, hyphen
 			if err != nil {
 				return err
 			}
-			return g.withBackup(cmd.Context(), func(ctx context.Context, service pb.BackupServiceClient) error {
-				resp, err := service.AddPoint(ctx, &pb.AddPointRequest{Name: name, Branch: pos.Branch, Lsn: uint64(pos.LSN)})
-				if err != nil {
-					return err
-				}
-				retain.Warn(cmd.ErrOrStderr(), resp.Warning)
-				return printPoint(g, cmd, "keeping", retain.PointOf(resp.Point))
-			})
+			resp, err := callBackup(cmd.Context(), g, pb.BackupServiceClient.AddPoint, &pb.AddPointRequest{Name: name, Branch: pos.Branch, Lsn: uint64(pos.LSN)})
+			if err != nil {
+				return err
+			}
+			retain.Warn(cmd.ErrOrStderr(), resp.Warning)
+			return printPoint(g, cmd, "keeping", retain.PointOf(resp.Point))
 		},
 	}
 	at.allFlags(c.Flags())
@@ -135,12 +130,10 @@ unless --yes is specified.`,
 			if err := announceDeletion(cmd, g, fmt.Sprintf("The kept point %s will be deleted.", p), yes); err != nil {
 				return err
 			}
-			return g.withBackup(cmd.Context(), func(ctx context.Context, service pb.BackupServiceClient) error {
-				if _, err := service.RemovePoint(ctx, &pb.RemovePointRequest{Name: p.Name, Lsn: uint64(p.LSN)}); err != nil {
-					return err
-				}
-				return printPoint(g, cmd, "removed", p)
-			})
+			if _, err := callBackup(cmd.Context(), g, pb.BackupServiceClient.RemovePoint, &pb.RemovePointRequest{Name: p.Name, Lsn: uint64(p.LSN)}); err != nil {
+				return err
+			}
+			return printPoint(g, cmd, "removed", p)
 		},
 	}
 	c.Flags().BoolVar(&yes, "yes", false, "do not ask for confirmation")

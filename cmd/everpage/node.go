@@ -103,10 +103,8 @@ func (g *globals) nodeAction(action, short, long string) *cobra.Command {
 			if undo {
 				what = "undrain"
 			}
-			return g.withAdmin(cmd.Context(), func(ctx context.Context, admin pb.AdminServiceClient) error {
-				_, err := admin.SetNode(ctx, &pb.SetNodeRequest{Name: args[0], Action: what, Force: force})
-				return err
-			})
+			_, err := callAdmin(cmd.Context(), g, pb.AdminServiceClient.SetNode, &pb.SetNodeRequest{Name: args[0], Action: what, Force: force})
+			return err
 		},
 	}
 	if action == "drain" {
@@ -242,10 +240,8 @@ func newCluster(g *globals) *cobra.Command {
   everpage cluster set tls required`,
 		Args: cobra.ExactArgs(2),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return g.withAdmin(cmd.Context(), func(ctx context.Context, admin pb.AdminServiceClient) error {
-				_, err := admin.SetCluster(ctx, &pb.SetClusterRequest{Key: args[0], Value: args[1]})
-				return err
-			})
+			_, err := callAdmin(cmd.Context(), g, pb.AdminServiceClient.SetCluster, &pb.SetClusterRequest{Key: args[0], Value: args[1]})
+			return err
 		},
 	}, newForgetServer(g))
 	return c

@@ -259,8 +259,6 @@ func (p *primaryCommand) addSource(ctx context.Context) error {
 	if err := awaitNode(ctx, p.g); err != nil {
 		return err
 	}
-	return p.g.ofCluster().withAdmin(ctx, func(ctx context.Context, admin pb.AdminServiceClient) error {
-		_, err := admin.AddSource(ctx, &pb.AddSourceRequest{Name: p.g.source, Empty: true})
-		return err
-	})
+	_, err := callAdmin(ctx, p.g.ofCluster(), pb.AdminServiceClient.AddSource, &pb.AddSourceRequest{Name: p.g.source, Empty: true})
+	return err
 }

@@ -7,6 +7,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"everpage/cmd/doctor"
+	"everpage/cmd/everpage/internal/call"
 	"everpage/pageapi"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal/pg"
@@ -63,13 +64,9 @@ now.`,
   everpage repair`,
 		Args: cobra.NoArgs,
 		RunE: g.connected(func(cmd *cobra.Command, _ []string, client *pageapi.Client) error {
-			admin, address, err := client.Admin(cmd.Context())
+			r, err := call.Admin(cmd.Context(), client, pb.AdminServiceClient.Repair, &pb.RepairRequest{DryRun: dryRun})
 			if err != nil {
 				return err
-			}
-			r, err := admin.Repair(cmd.Context(), &pb.RepairRequest{DryRun: dryRun})
-			if err != nil {
-				return pageapi.CallError(address, err)
 			}
 			v := struct {
 				From        pg.LSN            `json:"from_lsn"`

@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"everpage/cmd/doctor"
+	"everpage/cmd/everpage/internal/call"
 	"everpage/cmd/everpage/internal/retain"
 	"everpage/cmd/internal/values"
 	"everpage/pageapi"
@@ -40,21 +41,19 @@ merged. The estimate assumes that the database keeps its size, and leaves out ga
   everpage retention show -o json`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return g.withBackup(cmd.Context(), func(ctx context.Context, service pb.BackupServiceClient) error {
-				resp, err := service.Retention(ctx, &pb.RetentionRequest{Costs: true})
-				if err != nil {
+			resp, err := callBackup(cmd.Context(), g, pb.BackupServiceClient.Retention, &pb.RetentionRequest{Costs: true})
+			if err != nil {
+				return err
+			}
+			retain.Warn(cmd.ErrOrStderr(), resp.Warning)
+			v := retain.StatusOf(resp)
+			return g.print(cmd.OutOrStdout(), v, func(w io.Writer) error {
+				fmt.Fprintf(w, "retention %s\n%s", v.Window(), v.Details())
+				if err := columns(w, v.BranchRows()...); err != nil || v.Costs == nil || len(v.Branches) == 0 {
 					return err
 				}
-				retain.Warn(cmd.ErrOrStderr(), resp.Warning)
-				v := retain.StatusOf(resp)
-				return g.print(cmd.OutOrStdout(), v, func(w io.Writer) error {
-					fmt.Fprintf(w, "retention %s\n%s", v.Window(), v.Details())
-					if err := columns(w, v.BranchRows()...); err != nil || v.Costs == nil || len(v.Branches) == 0 {
-						return err
-					}
-					fmt.Fprintln(w)
-					return columns(w, append(v.Costs.Rows(), []string{v.Costs.Note()})...)
-				})
+				fmt.Fprintln(w)
+				return columns(w, append(v.Costs.Rows(), []string{v.Costs.Note()})...)
 			})
 		},
 	}
@@ -120,34 +119,15 @@ func abandonMountsFlag(cmd *cobra.Command, abandon *bool) {
 	cmd.Flags().Lookup("abandon-mounts").Annotations = map[string][]string{values.CommandLineOnly: {}}
 }
 
-// withBackup runs fn with the service around the store of a node.
-func (g *globals) withBackup(ctx context.Context, fn func(ctx context.Context, service pb.BackupServiceClient) error) error {
-	return g.withClient(ctx, func(ctx context.Context, c *pageapi.Client) error {
-		service, address, err := c.Backup(ctx)
-		if err != nil {
-			return err
-		}
-		return pageapi.CallError(address, fn(ctx, service))
-	})
-}
-
 func releaseByForce(ctx context.Context, c *pageapi.Client, req *pb.ReleaseMountRequest) error {
-	admin, address, err := c.Admin(ctx)
-	if err != nil {
-		return err
-	}
-	_, err = admin.ReleaseMount(ctx, req)
-	return pageapi.CallError(address, err)
+	_, err := call.Admin(ctx, c, pb.AdminServiceClient.ReleaseMount, req)
+	return err
 }
 
 func endReplacedLeases(ctx context.Context, c *pageapi.Client) ([]uint64, error) {
-	admin, address, err := c.Admin(ctx)
+	status, err := call.Admin(ctx, c, pb.AdminServiceClient.Status, &pb.StatusRequest{})
 	if err != nil {
 		return nil, err
-	}
-	status, err := admin.Status(ctx, &pb.StatusRequest{})
-	if err != nil {
-		return nil, pageapi.CallError(address, err)
 	}
 	ended := []uint64{}
 	for _, l := range status.Leases {

@@ -69,25 +69,23 @@ last. Older histories are kept in full until "everpage history drop" deletes the
 			if err := announceDeletion(cmd, g, deletion.Notice(), yes); err != nil {
 				return fmt.Errorf("retention is unchanged: %w", err)
 			}
-			return g.withBackup(cmd.Context(), func(ctx context.Context, service pb.BackupServiceClient) error {
-				resp, err := service.SetRetention(ctx, req)
-				if err != nil {
-					return err
+			resp, err := callBackup(cmd.Context(), g, pb.BackupServiceClient.SetRetention, req)
+			if err != nil {
+				return err
+			}
+			retain.Warn(cmd.ErrOrStderr(), resp.Warning)
+			v := struct {
+				retain.Policy
+				Oldest pg.LSN `json:"oldest_lsn"`
+				retain.Deletion
+			}{retain.PolicyOf(resp.Seconds, resp.WalBytes, resp.Keep), pg.LSN(resp.HorizonLsn), deletion}
+			return g.print(cmd.OutOrStdout(), v, func(w io.Writer) error {
+				text := "retention is " + v.Window()
+				if v.Oldest != 0 {
+					text += "; the history of main will start at " + v.Oldest.String()
 				}
-				retain.Warn(cmd.ErrOrStderr(), resp.Warning)
-				v := struct {
-					retain.Policy
-					Oldest pg.LSN `json:"oldest_lsn"`
-					retain.Deletion
-				}{retain.PolicyOf(resp.Seconds, resp.WalBytes, resp.Keep), pg.LSN(resp.HorizonLsn), deletion}
-				return g.print(cmd.OutOrStdout(), v, func(w io.Writer) error {
-					text := "retention is " + v.Window()
-					if v.Oldest != 0 {
-						text += "; the history of main will start at " + v.Oldest.String()
-					}
-					_, err := fmt.Fprint(w, text, "\n", v.Details())
-					return err
-				})
+				_, err := fmt.Fprint(w, text, "\n", v.Details())
+				return err
 			})
 		},
 	}

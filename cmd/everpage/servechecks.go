@@ -12,7 +12,6 @@ import (
 
 	"everpage/cmd/everpage/internal/backups"
 	"everpage/cmd/internal/sources"
-	"everpage/pageapi"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal/retry"
 )
@@ -100,11 +99,7 @@ func (c checker) of(source string) *globals {
 }
 
 func (c checker) lastProof(ctx context.Context, source string) (int64, error) {
-	var info *pb.InfoResponse
-	err := c.of(source).withClient(ctx, func(ctx context.Context, client *pageapi.Client) (err error) {
-		info, err = sources.Info(ctx, client)
-		return err
-	})
+	info, err := callAdmin(ctx, c.of(source), pb.AdminServiceClient.Info, &pb.InfoRequest{})
 	if err != nil {
 		return 0, err
 	}
@@ -124,22 +119,15 @@ func (c checker) prove(ctx context.Context, source string) error {
 }
 
 func (c checker) lastVerification(ctx context.Context, source string) (last int64, err error) {
-	err = c.of(source).withAdmin(ctx, func(ctx context.Context, admin pb.AdminServiceClient) error {
-		status, err := admin.Status(ctx, &pb.StatusRequest{})
-		for _, n := range status.GetNodes() {
-			last = max(last, n.GetHealth().GetVerifiedUs())
-		}
-		return err
-	})
+	status, err := callAdmin(ctx, c.of(source), pb.AdminServiceClient.Status, &pb.StatusRequest{})
+	for _, n := range status.GetNodes() {
+		last = max(last, n.GetHealth().GetVerifiedUs())
+	}
 	if err != nil || last != 0 {
 		return last, err
 	}
 	// This costs requests to the object store, so it is asked only until the first run.
-	var state *pb.BackupsResponse
-	err = c.of(source).withBackup(ctx, func(ctx context.Context, service pb.BackupServiceClient) (err error) {
-		state, err = service.Backups(ctx, &pb.BackupsRequest{})
-		return err
-	})
+	state, err := callBackup(ctx, c.of(source), pb.BackupServiceClient.Backups, &pb.BackupsRequest{})
 	if err != nil {
 		return 0, err
 	}

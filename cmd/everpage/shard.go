@@ -1,7 +1,6 @@
 package main
 
 import (
-	"context"
 	"fmt"
 	"io"
 	"strconv"
@@ -29,13 +28,11 @@ unreachable are marked.`,
 		Example: "  everpage shard list",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return g.withAdmin(cmd.Context(), func(ctx context.Context, admin pb.AdminServiceClient) error {
-				r, err := admin.ListShards(ctx, &pb.ListShardsRequest{})
-				if err != nil {
-					return err
-				}
-				return g.print(cmd.OutOrStdout(), r, func(w io.Writer) error { return printShards(w, r) })
-			})
+			r, err := callAdmin(cmd.Context(), g, pb.AdminServiceClient.ListShards, &pb.ListShardsRequest{})
+			if err != nil {
+				return err
+			}
+			return g.print(cmd.OutOrStdout(), r, func(w io.Writer) error { return printShards(w, r) })
 		},
 	}
 	var from string
@@ -54,10 +51,8 @@ shards.`,
 			if err != nil {
 				return err
 			}
-			return g.withAdmin(cmd.Context(), func(ctx context.Context, admin pb.AdminServiceClient) error {
-				_, err := admin.MoveShard(ctx, &pb.MoveShardRequest{Shard: shard, To: args[1], From: from})
-				return err
-			})
+			_, err = callAdmin(cmd.Context(), g, pb.AdminServiceClient.MoveShard, &pb.MoveShardRequest{Shard: shard, To: args[1], From: from})
+			return err
 		},
 	}
 	move.Flags().StringVar(&from, "from", "", "remove the replica on this `node`")

@@ -67,11 +67,7 @@ type shardRelationView struct {
 
 func (g *globals) describeShard(ctx context.Context, shard uint32) (shardView, error) {
 	v := shardView{Shard: shard}
-	var all *pb.ListShardsResponse
-	err := g.withAdmin(ctx, func(ctx context.Context, admin pb.AdminServiceClient) (err error) {
-		all, err = admin.ListShards(ctx, &pb.ListShardsRequest{})
-		return err
-	})
+	all, err := callAdmin(ctx, g, pb.AdminServiceClient.ListShards, &pb.ListShardsRequest{})
 	if err != nil {
 		return v, err
 	}

@@ -9,6 +9,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"everpage/cmd/everpage/internal/call"
 	"everpage/cmd/everpage/internal/sourcelist"
 	"everpage/pageapi"
 	pb "everpage/pageapi/pagepb/everpage/v1"
@@ -43,20 +44,18 @@ The exit code is 0 whatever the state of the sources. To check them, use "everpa
   everpage source list -o json`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return g.withAdmin(cmd.Context(), func(ctx context.Context, admin pb.AdminServiceClient) error {
-				resp, err := admin.ListSources(ctx, &pb.ListSourcesRequest{})
-				if err != nil {
+			resp, err := callAdmin(cmd.Context(), g, pb.AdminServiceClient.ListSources, &pb.ListSourcesRequest{})
+			if err != nil {
+				return err
+			}
+			list := sourcelist.New(resp)
+			list.Selected = cmp.Or(g.source, list.Selected)
+			return g.print(cmd.OutOrStdout(), list, func(w io.Writer) error {
+				if len(list.Sources) == 0 {
+					_, err := fmt.Fprintf(w, "cluster %s has no sources yet; run \"everpage attach CONNINFO\" to attach a primary\n", list.Cluster)
 					return err
 				}
-				list := sourcelist.New(resp)
-				list.Selected = cmp.Or(g.source, list.Selected)
-				return g.print(cmd.OutOrStdout(), list, func(w io.Writer) error {
-					if len(list.Sources) == 0 {
-						_, err := fmt.Fprintf(w, "cluster %s has no sources yet; run \"everpage attach CONNINFO\" to attach a primary\n", list.Cluster)
-						return err
-					}
-					return sourcelist.All.Print(w, list.Sources)
-				})
+				return sourcelist.All.Print(w, list.Sources)
 			})
 		},
 	}
@@ -64,12 +63,7 @@ The exit code is 0 whatever the state of the sources. To check them, use "everpa
 
 // severalSources lists the sources, but none if the cluster has only the default one.
 func severalSources(ctx context.Context, c *pageapi.Client) (*pb.ListSourcesResponse, error) {
-	admin, address, err := c.Admin(ctx)
-	if err != nil {
-		return nil, err
-	}
-	resp, err := admin.ListSources(ctx, &pb.ListSourcesRequest{UnlessSoleDefault: true})
-	return resp, pageapi.CallError(address, err)
+	return call.Admin(ctx, c, pb.AdminServiceClient.ListSources, &pb.ListSourcesRequest{UnlessSoleDefault: true})
 }
 
 // amongSources is the part of a command's JSON output that a cluster with only the default source lacks.

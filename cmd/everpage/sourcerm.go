@@ -1,7 +1,6 @@
 package main
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -11,7 +10,6 @@ import (
 	"github.com/spf13/cobra"
 
 	"everpage/cluster/command"
-	"everpage/pageapi"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 )
 
@@ -50,7 +48,7 @@ another 24 hours. Until then its name stays taken, and --undo restores it withou
 				return usageError{errors.New("--force cannot be used with --undo")}
 			}
 			g.source = "" // a removed source cannot be addressed
-			before, err := removeSource(ctx, g, &pb.RemoveSourceRequest{Name: name, Undo: undo, DryRun: !undo, Force: abandon})
+			before, err := callAdmin(ctx, g, pb.AdminServiceClient.RemoveSource, &pb.RemoveSourceRequest{Name: name, Undo: undo, DryRun: !undo, Force: abandon})
 			if err != nil {
 				return err
 			}
@@ -74,7 +72,7 @@ another 24 hours. Until then its name stays taken, and --undo restores it withou
 					return err
 				}
 			}
-			after, err := removeSource(ctx, g, &pb.RemoveSourceRequest{Name: name, Force: abandon})
+			after, err := callAdmin(ctx, g, pb.AdminServiceClient.RemoveSource, &pb.RemoveSourceRequest{Name: name, Force: abandon})
 			if err != nil {
 				printDetached(os.Stderr, detached)
 				return err
@@ -94,20 +92,6 @@ another 24 hours. Until then its name stays taken, and --undo restores it withou
 	c.Flags().BoolVar(&undo, "undo", false, "restore a source that was removed within the last 24 hours")
 	abandonMountsFlag(c, &abandon)
 	return c
-}
-
-func removeSource(ctx context.Context, g *globals, req *pb.RemoveSourceRequest) (resp *pb.RemoveSourceResponse, err error) {
-	err = g.withClient(ctx, func(ctx context.Context, c *pageapi.Client) error {
-		admin, address, err := c.Admin(ctx)
-		if err != nil {
-			return err
-		}
-		if resp, err = admin.RemoveSource(ctx, req); err != nil {
-			return pageapi.CallError(address, err)
-		}
-		return nil
-	})
-	return resp, err
 }
 
 // warnOfRemoval says what goes with a source.

@@ -66,12 +66,8 @@ func (s *sqlFlags) issuedCertificate(g *globals, log *slog.Logger, listening net
 	cluster := g.ofCluster()
 	issue := func(ctx context.Context, request []byte) (certificate []byte, err error) {
 		hosts := servercert.Hosts(listening.(*net.TCPAddr).IP, given...)
-		err = cluster.withAdmin(ctx, func(ctx context.Context, admin pb.AdminServiceClient) error {
-			resp, err := admin.IssueEndpointCertificate(ctx, &pb.IssueEndpointCertificateRequest{Request: request, Hosts: hosts})
-			certificate = resp.GetCertificate()
-			return err
-		})
-		return certificate, err
+		resp, err := callAdmin(ctx, cluster, pb.AdminServiceClient.IssueEndpointCertificate, &pb.IssueEndpointCertificateRequest{Request: request, Hosts: hosts})
+		return resp.GetCertificate(), err
 	}
 	return &servercert.Cache{Issue: issue, Log: log}
 }

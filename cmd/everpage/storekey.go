@@ -1,14 +1,12 @@
 package main
 
 import (
-	"context"
 	"fmt"
 	"time"
 
 	"github.com/spf13/cobra"
 
 	"everpage/backup/store"
-	"everpage/pageapi"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 )
 
@@ -42,16 +40,8 @@ been confirmed, and again whenever the keys change.`,
 			if err != nil {
 				return err
 			}
-			return g.withClient(cmd.Context(), func(ctx context.Context, c *pageapi.Client) error {
-				service, address, err := c.Backup(ctx)
-				if err != nil {
-					return err
-				}
-				if _, err := service.ConfirmKeyCopy(ctx, &pb.ConfirmKeyCopyRequest{Fingerprint: keys.Fingerprint()}); err != nil {
-					return pageapi.CallError(address, err)
-				}
-				return nil
-			})
+			_, err = callBackup(cmd.Context(), g, pb.BackupServiceClient.ConfirmKeyCopy, &pb.ConfirmKeyCopyRequest{Fingerprint: keys.Fingerprint()})
+			return err
 		},
 	}
 }

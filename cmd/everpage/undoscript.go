@@ -9,7 +9,6 @@ import (
 	"github.com/spf13/cobra"
 
 	"everpage/cmd/internal/hint"
-	"everpage/pageapi"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 )
 
@@ -35,16 +34,8 @@ func (u *undoFlags) scriptStep(cmd *cobra.Command, g *globals, database string) 
 // followedPrimary returns the nodes' description of the primary. It is empty if they follow none or a
 // standby, or do not answer.
 func (g *globals) followedPrimary(ctx context.Context) string {
-	var follow *pb.FollowStatus
-	err := g.withClient(ctx, func(ctx context.Context, c *pageapi.Client) error {
-		admin, _, err := c.Admin(ctx)
-		if err != nil {
-			return err
-		}
-		status, err := admin.Status(ctx, &pb.StatusRequest{})
-		follow = status.GetFollow()
-		return err
-	})
+	status, err := callAdmin(ctx, g, pb.AdminServiceClient.Status, &pb.StatusRequest{})
+	follow := status.GetFollow()
 	if err != nil || follow.GetStandby() != nil || follow.GetState() == "detached" {
 		return ""
 	}

@@ -11,6 +11,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"everpage/cmd/everpage/internal/call"
 	"everpage/cmd/everpage/internal/walrestore"
 	"everpage/cmd/internal/values"
 	"everpage/cmd/target"
@@ -37,11 +38,7 @@ func fetchExitCode(err error) int {
 // checkSourceExists tells a missing source from a missing file, after which a recovery would open for writing. Its error
 // never has the code NotFound.
 func checkSourceExists(ctx context.Context, client *pageapi.Client) error {
-	admin, address, err := client.Admin(ctx)
-	if err == nil {
-		_, err = admin.ListShards(ctx, &pb.ListShardsRequest{}) // any call about one source will do
-		err = pageapi.CallError(address, err)
-	}
+	_, err := call.Admin(ctx, client, pb.AdminServiceClient.ListShards, &pb.ListShardsRequest{}) // any call about one source will do
 	if pageapi.CodeOf(err) == pageapi.NotFound {
 		return pageapi.Errorf(pageapi.Invalid, "%w", err)
 	}

@@ -10,6 +10,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"everpage/cmd/everpage/internal/call"
 	"everpage/cmd/internal/values"
 	"everpage/cmd/target"
 	"everpage/cmd/target/relation"
@@ -91,13 +92,9 @@ collect them.
 				req := &pb.ActivityRequest{
 					Branch: number, FromUs: int64(pg.TimestampOf(begin.At)), ToUs: int64(pg.TimestampOf(end.At)), Steps: steps, Relations: top,
 				}
-				admin, address, err := c.Admin(ctx)
+				resp, err := call.Admin(ctx, c, pb.AdminServiceClient.Activity, req)
 				if err != nil {
 					return err
-				}
-				resp, err := admin.Activity(ctx, req)
-				if err != nil {
-					return pageapi.CallError(address, err)
 				}
 				v := statsOf(resp)
 				if err := v.name(ctx, c); err != nil {

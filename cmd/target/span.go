@@ -6,6 +6,7 @@ import (
 	"strconv"
 	"time"
 
+	"everpage/cmd/internal/sources"
 	"everpage/cmd/internal/values"
 	"everpage/cmd/rows/change/rowout"
 	"everpage/pageapi"
@@ -170,13 +171,9 @@ func oldestLSN(ctx context.Context, c *pageapi.Client, branch uint32) (pg.LSN, e
 
 // ancestryOf returns a readable lineage, its parent, and so on.
 func ancestryOf(ctx context.Context, c *pageapi.Client, branch uint32) (ancestors []*pb.BranchInfo, err error) {
-	admin, address, err := c.Admin(ctx)
+	info, err := sources.Info(ctx, c)
 	if err != nil {
 		return nil, err
-	}
-	info, err := admin.Info(ctx, &pb.InfoRequest{})
-	if err != nil {
-		return nil, pageapi.CallError(address, err)
 	}
 	branches := info.Branches
 	byNumber := map[uint32]*pb.BranchInfo{}

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"everpage/cluster/fsm"
+	"everpage/cmd/everpage/internal/call"
 	"everpage/cmd/internal/sources"
 	"everpage/pageapi"
 	pb "everpage/pageapi/pagepb/everpage/v1"
@@ -32,15 +33,11 @@ var (
 func (j *job) refresh(ctx context.Context, c *pageapi.Client) (*pb.StatusResponse, error) {
 	ctx, cancel := context.WithTimeout(ctx, j.Timeout)
 	defer cancel()
-	admin, address, err := c.Admin(ctx)
-	if err != nil {
-		return nil, err
-	}
-	st, err := admin.Status(ctx, &pb.StatusRequest{})
+	st, err := call.Admin(ctx, c, pb.AdminServiceClient.Status, &pb.StatusRequest{})
 	if err == nil {
 		j.status.Store(st)
 	}
-	return st, pageapi.CallError(address, err)
+	return st, err
 }
 
 // checkAttached returns nil if the source follows this import.
@@ -130,10 +127,6 @@ func (j *job) detach(ctx context.Context) error {
 	if err != nil || j.checkAttached(st) != nil {
 		return err
 	}
-	admin, address, err := j.Client.Admin(ctx)
-	if err != nil {
-		return err
-	}
-	_, err = admin.Detach(ctx, &pb.DetachRequest{KeepData: true, OnlyReplay: true})
-	return pageapi.CallError(address, err)
+	_, err = call.Admin(ctx, j.Client, pb.AdminServiceClient.Detach, &pb.DetachRequest{KeepData: true, OnlyReplay: true})
+	return err
 }

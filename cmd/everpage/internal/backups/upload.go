@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"everpage/cluster/fsm"
+	"everpage/cmd/everpage/internal/call"
 	"everpage/cmd/target"
 	"everpage/pageapi"
 	pb "everpage/pageapi/pagepb/everpage/v1"
@@ -75,13 +76,9 @@ func endsBefore(resp *pb.BackupsResponse, at pageapi.Resolution) bool {
 
 func uploadTo(ctx context.Context, c *pageapi.Client, latest pageapi.Resolution, timeout time.Duration, rebuild bool) (*pb.BackupsResponse, error) {
 	// One node goes first: it rebuilds the backup, and reports once what is wrong with the object store for all.
-	service, first, err := c.Backup(ctx)
+	resp, err := call.Backup(ctx, c, pb.BackupServiceClient.BackupNow, &pb.BackupNowRequest{Rebuild: rebuild})
 	if err != nil {
 		return nil, err
-	}
-	resp, err := service.BackupNow(ctx, &pb.BackupNowRequest{Rebuild: rebuild})
-	if err != nil {
-		return nil, pageapi.CallError(first, err)
 	}
 	if m, err := c.Map(ctx); err != nil || len(m.Nodes) <= 1 {
 		return resp, err
@@ -90,8 +87,8 @@ func uploadTo(ctx context.Context, c *pageapi.Client, latest pageapi.Resolution,
 	deadline := time.Now().Add(timeout)
 	for attempt := 1; ; attempt++ {
 		resp, err := uploadOnAllNodes(ctx, c, timeout)
-		pending := errors.Is(err, errBackupPending) || err == nil && endsBefore(resp, latest)
-		again := pending && time.Now().Before(deadline) || pageapi.CodeOf(err) == pageapi.Unavailable && attempt == 1
+		pending := errors.Is(err, errBackupPending) || (err == nil && endsBefore(resp, latest))
+		again := (pending && time.Now().Before(deadline)) || (pageapi.CodeOf(err) == pageapi.Unavailable && attempt == 1)
 		if !again {
 			return resp, err
 		}
@@ -109,13 +106,9 @@ var errBackupPending = errors.New("the backup is not complete yet")
 func uploadOnAllNodes(ctx context.Context, c *pageapi.Client, timeout time.Duration) (*pb.BackupsResponse, error) {
 	short, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	admin, address, err := c.Admin(short)
+	status, err := call.Admin(short, c, pb.AdminServiceClient.Status, &pb.StatusRequest{})
 	if err != nil {
 		return nil, err
-	}
-	status, err := admin.Status(short, &pb.StatusRequest{})
-	if err != nil {
-		return nil, pageapi.CallError(address, err)
 	}
 	failures := make([]error, len(status.Nodes))
 	var followers sync.WaitGroup

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"everpage/cluster/command"
+	"everpage/cmd/internal/sources"
 	"everpage/cmd/internal/values"
 	"everpage/pageapi"
 	pb "everpage/pageapi/pagepb/everpage/v1"
@@ -104,13 +105,9 @@ func (l *Loss) describe(req *pb.SetRetentionRequest) string {
 // lossBy finds the history that a new retention deletes, or nil if it keeps every commit. It ignores leases, which
 // only postpone the deletion.
 func lossBy(ctx context.Context, c *pageapi.Client, req *pb.SetRetentionRequest) (*Loss, error) {
-	admin, address, err := c.Admin(ctx)
+	info, err := sources.Info(ctx, c)
 	if err != nil {
 		return nil, err
-	}
-	info, err := admin.Info(ctx, &pb.InfoRequest{})
-	if err != nil {
-		return nil, pageapi.CallError(address, err)
 	}
 	i := slices.IndexFunc(info.Branches, func(b *pb.BranchInfo) bool { return b.Alias == "main" })
 	if i < 0 {

@@ -7,6 +7,7 @@ import (
 
 	"github.com/spf13/pflag"
 
+	"everpage/cmd/everpage/internal/call"
 	"everpage/cmd/internal/values"
 	"everpage/pageapi"
 	pb "everpage/pageapi/pagepb/everpage/v1"
@@ -66,13 +67,9 @@ func changesKeep(req *pb.SetRetentionRequest) bool {
 // Prepare checks that the cluster understands a request, chooses the time zone if the policy needs its first
 // one, and finds out what the request deletes. primaryZone returns nil if that is not known.
 func Prepare(ctx context.Context, c *pageapi.Client, req *pb.SetRetentionRequest, primaryZone func() *time.Location) (d Deletion, err error) {
-	service, address, err := c.Backup(ctx)
+	current, err := call.Backup(ctx, c, pb.BackupServiceClient.Retention, &pb.RetentionRequest{})
 	if err != nil {
 		return d, err
-	}
-	current, err := service.Retention(ctx, &pb.RetentionRequest{})
-	if err != nil {
-		return d, pageapi.CallError(address, err)
 	}
 	if req.TimeZone == nil && current.Keep.GetTimeZone() == "" && req.GetDaily()+req.GetMonthly() > 0 {
 		req.TimeZone = new("UTC")
