@@ -15,7 +15,6 @@ import (
 	"everpage/cmd/everpage/internal/call"
 	"everpage/cmd/everpage/internal/prepare"
 	"everpage/cmd/internal/sources"
-	"everpage/cmd/internal/values"
 	"everpage/pageapi"
 	"everpage/pageapi/attachwait"
 	pb "everpage/pageapi/pagepb/everpage/v1"
@@ -100,9 +99,7 @@ password of CONNINFO or of --password-file; the script contains only its SCRAM v
 	f.StringSliceVar(&a.allowFrom, "allow-from", nil, "with --dry-run: `networks` that the script admits in pg_hba.conf (default: the node's address, if it is refused)")
 	f.StringVar(&a.passwordFile, "password-file", "", "`file` on this machine that contains the role's password")
 	f.StringVar(&a.accept, "accept", "", "in place of CONNINFO: follow the server at this `HOST:PORT`, which is one of the attached hosts")
-	for _, name := range []string{"accept", "script", "allow-from", "password-file"} {
-		_ = f.SetAnnotation(name, values.CommandLineOnly, []string{"true"}) // the flag exists
-	}
+	commandLineOnly(f, "accept", "script", "allow-from", "password-file")
 	return c
 }
 

@@ -57,10 +57,7 @@ func printScriptOnly(cmd *cobra.Command, g *globals, r prepare.Request) error {
 	v := struct {
 		Script string `json:"script"`
 	}{cmp.Or(script, "-- The server needs no changes.\n")}
-	return g.print(cmd.OutOrStdout(), v, func(w io.Writer) error {
-		_, err := io.WriteString(w, v.Script)
-		return err
-	})
+	return g.printf(cmd.OutOrStdout(), v, "%s", v.Script)
 }
 
 // printChecks prints the table of checks, the remedies that the script lacks, and the script.

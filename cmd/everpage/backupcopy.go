@@ -71,9 +71,7 @@ all the rest was copied. It is 1 while the first upload of a new history is inco
 	f.BoolVar(&b.prune, "prune", false, "remove expired objects from the copy once it is complete, and replace corrupt ones")
 	f.BoolVar(&b.recheck, "recheck", false, "also read and verify the objects that the copy already has")
 	values.SpanVar(f, &b.maxAge, "max-age", "`duration` after which \"everpage doctor\" reports this copy as stale (0: never)")
-	for _, name := range []string{"from-store", "prune"} {
-		_ = f.SetAnnotation(name, values.CommandLineOnly, []string{"true"}) // the flag exists
-	}
+	commandLineOnly(f, "from-store", "prune")
 	return cmd
 }
 

@@ -71,24 +71,24 @@ func isBranchName(name string) bool {
 	return err == nil
 }
 
-// selectBranch moves a name from --branch to g.branch. typed are the flags of the command line. The environment and
-// the file cannot name a branch, because that would override the source that a standby's restore_command sets there.
-func (g *globals) selectBranch(cmd *cobra.Command, typed map[string]bool) error {
+// selectBranch moves a name from --branch to g.branch. The environment and the file cannot name a branch, because that
+// would override the source that a standby's restore_command sets there.
+func (g *globals) selectBranch(cmd *cobra.Command) error {
 	f := cmd.Flags().Lookup("branch")
 	if f == nil {
 		return nil
 	}
 	name := f.Value.String()
 	switch number, err := target.ParseBranch(name); {
-	case number != 0 && typed["branch"] && f.Annotations[nameOnly] != nil:
+	case number != 0 && g.typed["branch"] && f.Annotations[nameOnly] != nil:
 		return fmt.Errorf("%q cannot select a lineage by number", cmd.CommandPath())
-	case err == nil, !typed["branch"] && f.Annotations[nameOnly] != nil:
+	case err == nil, !g.typed["branch"] && f.Annotations[nameOnly] != nil:
 		return nil
 	case !isBranchName(name):
 		return fmt.Errorf("invalid --branch %q: use the name of a branch, the number of a lineage, or main", name)
-	case !typed["branch"]:
+	case !g.typed["branch"]:
 		return fmt.Errorf("only the command line can name a branch with --branch; elsewhere, set the source: EVERPAGE_SOURCE=%s", name)
-	case typed["source"]:
+	case g.typed["source"]:
 		g.branch = name
 	default:
 		g.branch, g.source = name, ""

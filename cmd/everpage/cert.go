@@ -253,7 +253,7 @@ masked by an --init script, or a source, whose data it can then read unmasked.`,
 	c.Flags().StringVar(&role, "role", "reader", "`role` of the client: status, developer, reader or admin")
 	c.Flags().Uint32Var(&quota, "quota", 5, "maximum `number` of branches that a developer can have")
 	c.Flags().StringArrayVar(&sources, "source", nil, "`name` of a source to limit the certificate to; can be repeated (default: all sources)")
-	_ = c.Flags().SetAnnotation("source", values.CommandLineOnly, []string{"true"}) // the flag exists
+	commandLineOnly(c.Flags(), "source")
 	c.Flags().StringVar(&out, "out", "", "output `file` (default: NAME.pem)")
 	values.SpanVar(c.Flags(), &life, "life", "`duration` for which the certificate is valid")
 	return c

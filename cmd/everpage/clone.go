@@ -476,7 +476,7 @@ The command also deletes a clone whose creation was interrupted.`,
 		},
 	}
 	c.Flags().BoolVar(&force, "force", false, "delete a clone even if nodes follow it as their primary")
-	_ = c.Flags().SetAnnotation("force", values.CommandLineOnly, []string{"true"}) // the flag exists
+	commandLineOnly(c.Flags(), "force")
 	return c
 }
 

@@ -38,7 +38,7 @@ func redirectClone(cmd *cobra.Command, g *globals, home homeFunc, name string) (
 
 	asking, cancel := context.WithTimeout(cmd.Context(), g.timeout)
 	defer cancel()
-	if !g.serverTyped || !h.NeedsRedirect(asking, name, servers) {
+	if !g.typed["server"] || !h.NeedsRedirect(asking, name, servers) {
 		fmt.Fprintf(cmd.ErrOrStderr(), "warning: could not switch clone %s to %s, so it keeps its servers: %v\n", name, g.server, err)
 		return false, nil
 	}

@@ -19,7 +19,6 @@ import (
 	"everpage/cluster/pki"
 	"everpage/cmd/console"
 	"everpage/cmd/internal/hint"
-	"everpage/cmd/internal/values"
 	"everpage/pageapi"
 )
 
@@ -85,7 +84,7 @@ signs one browser in for 12 hours, with the console's privileges.`,
 	}
 	c.Flags().Uint16Var(&port, "port", 0, "`port` to listen on, on 127.0.0.1 (default: any free port)")
 	c.Flags().BoolVar(&onlyLink, "link", false, "print a new link to the console that runs on this machine with --console-listen, and exit")
-	c.Flags().Lookup("link").Annotations = map[string][]string{values.CommandLineOnly: {"true"}}
+	commandLineOnly(c.Flags(), "link")
 	c.Flags().Bool("allow-node-account", false, nodeAccountUsage)
 	c.Flags().Bool("allow-no-sandbox", false, noSandboxUsage)
 	web.flags(c.Flags())

@@ -57,11 +57,11 @@ changed.` + checksHelp,
 			}
 			results = append(results, diagnoseMachine(cmd.Context())...)
 			doctor.Accept(results, accepted)
-			v, faults := doctorJSON(results)
+			v := doctorJSON(results)
 			if err := g.print(cmd.OutOrStdout(), v, func(w io.Writer) error { return printDoctor(w, results) }); err != nil || v.Healthy {
 				return err
 			}
-			return fmt.Errorf("found %s", count(faults, "fault"))
+			return fmt.Errorf("found %s", count(len(v.Faults), "fault"))
 		},
 	}
 	cmd.Flags().StringVar(&clones, "clones", defaultClones(), "`directory` that holds this account's clones")
@@ -100,10 +100,9 @@ type checkView struct {
 	Faults []doctor.Fault `json:"faults"`
 }
 
-func doctorJSON(results []doctor.Result) (v doctorView, faults int) {
-	v = doctorView{Checks: []checkView{}, Faults: doctor.Faults(results), Warnings: []doctor.Fault{}, Unchecked: []uncheckedView{}}
+func doctorJSON(results []doctor.Result) doctorView {
+	v := doctorView{Checks: []checkView{}, Faults: doctor.Faults(results), Warnings: []doctor.Fault{}, Unchecked: []uncheckedView{}}
 	for _, c := range results {
-		faults += len(c.Faults)
 		v.Warnings = append(v.Warnings, c.Warnings...)
 		if len(c.Unchecked) > 0 {
 			v.Unchecked = append(v.Unchecked, uncheckedView{c.Name, c.Unchecked})
@@ -112,8 +111,8 @@ func doctorJSON(results []doctor.Result) (v doctorView, faults int) {
 			v.Checks = append(v.Checks, checkView{c.Name, c.What, append([]doctor.Fault{}, c.Faults...)})
 		}
 	}
-	v.Healthy = faults == 0
-	return v, faults
+	v.Healthy = len(v.Faults) == 0
+	return v
 }
 
 func printDoctor(w io.Writer, results []doctor.Result) error {

@@ -93,7 +93,7 @@ func (g *globals) withTemporaryNode(ctx context.Context, opt fromstore.Options, 
 	}
 	defer func() { err = errors.Join(err, g.backup.Close()) }()
 	g.server, g.access = g.backup.Address(), link.Access{}
-	adaptMemoryLimitAbove(fromStoreMemory)
+	adaptMemoryLimit(fromStoreMemory)
 	endProgress := sync.OnceFunc(showEverySecond(g.quiet, "fetching metadata and WAL", func(elapsed time.Duration) string {
 		return fmt.Sprintf("%s in %s", values.Size(g.backup.DiskUsed()), elapsed)
 	}))

@@ -43,7 +43,6 @@ type globals struct {
 
 	branch       string // the name that --branch has, if any
 	wholeCluster bool   // the command is not about one source, so only the command line can set source
-	serverTyped  bool   // server is from the command line
 
 	file  map[string]fileValue // what config contains
 	typed map[string]bool      // the flags of the command line
@@ -106,7 +105,6 @@ func (g *globals) complete(cmd *cobra.Command) error {
 		errs = append(errs, checkRepeated(cmd, f))
 	})
 	g.file, g.typed = file, typed
-	g.serverTyped = typed["server"]
 	for name := range file {
 		if _, own := typed[name]; !own && !knownFlag(cmd.Root(), name) {
 			errs = append(errs, unknownKey(cmd, g.config, name))
@@ -126,7 +124,7 @@ func (g *globals) complete(cmd *cobra.Command) error {
 	default:
 		errs = append(errs, fmt.Errorf("invalid output format %q: use table or json", g.output))
 	}
-	errs = append(errs, g.selectBranch(cmd, typed), g.checkSource(cmd))
+	errs = append(errs, g.selectBranch(cmd), g.checkSource(cmd))
 	if g.timeout <= 0 {
 		errs = append(errs, errors.New("--timeout must be greater than 0"))
 	}

@@ -2,8 +2,6 @@ package main
 
 import (
 	"errors"
-	"fmt"
-	"io"
 
 	"github.com/spf13/cobra"
 
@@ -33,10 +31,7 @@ committed. Stop that server, and remove the directory; a mount needs "everpage r
 			if outcome.Pending != nil {
 				return errors.New(takeover.DescribeGiveBack(outcome) + giveUpAdvice)
 			}
-			return g.print(cmd.OutOrStdout(), outcome, func(w io.Writer) error {
-				_, err := fmt.Fprintln(w, takeover.DescribeGiveBack(outcome)+giveUpAdvice)
-				return err
-			})
+			return g.printf(cmd.OutOrStdout(), outcome, "%s\n", takeover.DescribeGiveBack(outcome)+giveUpAdvice)
 		}),
 	}
 }

@@ -88,9 +88,7 @@ belong to accounts that you trust.`,
 	f.StringVar(&o.Replay.User, "user", "", "`account` that runs the temporary standby, when root runs this command (default: postgres)")
 	f.StringVar(&o.Replay.Libraries, "preload", "", "`libraries` with custom WAL resource managers (default: those that the backup preloads)")
 	// Other commands have settings of these names, and a snapshot is a claim about one directory.
-	for _, name := range []string{"listen", "restore-command", "primary", "dry-run", "keep-copy", "snapshot"} {
-		_ = f.SetAnnotation(name, values.CommandLineOnly, []string{"true"})
-	}
+	commandLineOnly(f, "listen", "restore-command", "primary", "dry-run", "keep-copy", "snapshot")
 	return c
 }
 

@@ -18,19 +18,17 @@ func limitMemory(bytes int64) {
 	}
 }
 
-// adaptMemoryLimit sets the limit to defaultMemory or neededMemory, whichever is more, now and after each garbage collection.
-func adaptMemoryLimit() { adaptMemoryLimitAbove(defaultMemory) }
-
 // fromStoreMemory replaces defaultMemory for a process that is both a node and its client.
 const fromStoreMemory = 576 << 20
 
 // mountMemory replaces it for a mount. With the program's own pages, that stays within what "everpage primary" leaves to it.
 const mountMemory = 184 << 20
 
-func adaptMemoryLimitAbove(least int64) {
+// adaptMemoryLimit sets the limit to least or neededMemory, whichever is more, now and after each garbage collection.
+func adaptMemoryLimit(least int64) {
 	limitMemory(max(least, neededMemory()))
 	garbage := new([64]byte) // too large to share an allocation with a live object
-	runtime.AddCleanup(garbage, adaptMemoryLimitAbove, least)
+	runtime.AddCleanup(garbage, adaptMemoryLimit, least)
 }
 
 // neededMemory returns the limit below which the garbage collector would take much of the CPU time.

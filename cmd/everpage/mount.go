@@ -71,7 +71,7 @@ files open in it. With --restore the directory stays mounted for as long as it i
 }
 
 func runMount(ctx context.Context, g *globals, flags *pflag.FlagSet, o fusefs.Options) error {
-	adaptMemoryLimitAbove(mountMemory)
+	adaptMemoryLimit(mountMemory)
 	from, err := overlay.ReadOrigin(o.Overlay)
 	if err != nil {
 		return err

@@ -98,9 +98,7 @@ DIR, or of the directory in which DIR is created.` + restoreFromStoreHelp,
 			}
 			return r.checkFlags()
 		},
-		RunE: func(cmd *cobra.Command, args []string) error {
-			return r.run(cmd, args)
-		},
+		RunE: r.run,
 	}
 	r.at.allFlags(c.Flags())
 	r.mountFlags(c.Flags())

@@ -12,7 +12,6 @@ import (
 	"everpage/cmd/doctor"
 	"everpage/cmd/everpage/internal/call"
 	"everpage/cmd/everpage/internal/retain"
-	"everpage/cmd/internal/values"
 	"everpage/pageapi"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 )
@@ -107,16 +106,15 @@ one that has found pages that differ from the nodes'.`,
 		},
 	}
 	cmd.Flags().BoolVar(&replaced, "replaced", false, "with --force: release the leases of all mounted primaries that a take-over has replaced")
-	commandLineOnly(cmd.Flags(), "replaced")
 	cmd.Flags().BoolVar(&force, "force", false, "release the lease even if it belongs to a mounted data directory, which then loses data")
-	cmd.Flags().Lookup("force").Annotations = map[string][]string{values.CommandLineOnly: {}}
+	commandLineOnly(cmd.Flags(), "replaced", "force")
 	return cmd
 }
 
 // abandonMountsFlag adds the flag of the commands that can remove the pages of mounts.
 func abandonMountsFlag(cmd *cobra.Command, abandon *bool) {
 	cmd.Flags().BoolVar(abandon, "abandon-mounts", false, "proceed even if mounted data directories lose the pages that they have not fetched")
-	cmd.Flags().Lookup("abandon-mounts").Annotations = map[string][]string{values.CommandLineOnly: {}}
+	commandLineOnly(cmd.Flags(), "abandon-mounts")
 }
 
 func releaseByForce(ctx context.Context, c *pageapi.Client, req *pb.ReleaseMountRequest) error {

@@ -3,7 +3,6 @@ package main
 import (
 	"context"
 	"fmt"
-	"io"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -79,14 +78,11 @@ last. Older histories are kept in full until "everpage history drop" deletes the
 				Oldest pg.LSN `json:"oldest_lsn"`
 				retain.Deletion
 			}{retain.PolicyOf(resp.Seconds, resp.WalBytes, resp.Keep), pg.LSN(resp.HorizonLsn), deletion}
-			return g.print(cmd.OutOrStdout(), v, func(w io.Writer) error {
-				text := "retention is " + v.Window()
-				if v.Oldest != 0 {
-					text += "; the history of main will start at " + v.Oldest.String()
-				}
-				_, err := fmt.Fprint(w, text, "\n", v.Details())
-				return err
-			})
+			text := "retention is " + v.Window()
+			if v.Oldest != 0 {
+				text += "; the history of main will start at " + v.Oldest.String()
+			}
+			return g.printf(cmd.OutOrStdout(), v, "%s\n%s", text, v.Details())
 		},
 	}
 	c.Flags().BoolVar(&yes, "yes", false, "do not ask for confirmation before history is deleted")

@@ -138,7 +138,7 @@ one, 2 GB or 1/16, whichever is more. --wal-keep-size is limited to 1/16 of the 
 			}
 			limitMemory(memory)
 			if !cmd.Flags().Changed("memory") && memory == defaultMemory {
-				adaptMemoryLimit()
+				adaptMemoryLimit(defaultMemory)
 			}
 			err = parts.runWithNode(cmd.Context(), g, c)
 			if _, ok := errors.AsType[*node.ConfigError](err); ok {

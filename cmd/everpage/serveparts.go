@@ -49,8 +49,7 @@ func (p *partFlags) flags(serve *cobra.Command) {
 	values.SpanVar(f, &p.verifyEvery, "verify-every", "run \"everpage verify\" for each source once in this `duration` (default: never)")
 	f.StringVar(&p.delegateTo, "delegate-to", "", "for service units: `directory` in which to create a file for each part that needs root, instead of refusing to start")
 	f.StringVar(&p.only, "only", "", "for service units: run no node, but only this `part` of the settings: sql, console or checks")
-	commandLineOnly(f, "delegate-to")
-	commandLineOnly(f, "only")
+	commandLineOnly(f, "delegate-to", "only")
 }
 
 func (p *partFlags) check(c node.Config) error {

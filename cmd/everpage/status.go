@@ -293,14 +293,10 @@ func printStatus(w io.Writer, st *pb.StatusResponse, source string) error {
 	f := st.Follow
 	fmt.Fprintln(w)
 	for _, n := range st.Nodes {
-		if text := collectingText(n.Collecting); text != "" {
-			fmt.Fprintf(w, "%s %s\n", n.Name, text)
-		}
-		if text := localHistoryText(n.LocalHistory); text != "" {
-			fmt.Fprintf(w, "%s %s\n", n.Name, text)
-		}
-		if text := budgetText(n.Budget); text != "" {
-			fmt.Fprintf(w, "%s %s\n", n.Name, text)
+		for _, text := range []string{collectingText(n.Collecting), localHistoryText(n.LocalHistory), budgetText(n.Budget)} {
+			if text != "" {
+				fmt.Fprintf(w, "%s %s\n", n.Name, text)
+			}
 		}
 	}
 	rows := [][]string{{"cluster", st.Cluster}}

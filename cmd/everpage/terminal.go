@@ -4,7 +4,7 @@ import (
 	"os"
 
 	"github.com/spf13/cobra"
-	"golang.org/x/sys/unix"
+	"golang.org/x/term"
 )
 
 // interactive reports whether a command's input and output are both terminals, so that somebody can answer a question.
@@ -14,10 +14,4 @@ func interactive(cmd *cobra.Command) bool {
 	return isTerminal(in) && isTerminal(out)
 }
 
-func isTerminal(f *os.File) bool {
-	if f == nil {
-		return false
-	}
-	_, err := unix.IoctlGetWinsize(int(f.Fd()), unix.TIOCGWINSZ) // unlike TCGETS, every Unix has it
-	return err == nil
-}
+func isTerminal(f *os.File) bool { return f != nil && term.IsTerminal(int(f.Fd())) }

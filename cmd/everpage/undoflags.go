@@ -8,7 +8,6 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
-	"everpage/cmd/internal/values"
 	"everpage/cmd/rows/undo/apply"
 	"everpage/cmd/rows/undo/plan"
 )
@@ -58,7 +57,7 @@ func (u *undoFlags) define(c *cobra.Command) {
 	f.BoolVar(&u.running.Merge, "merge", false, "also revert the rows in which later updates changed none of the damaged columns")
 	f.StringArrayVar(&u.planning.AddBack, "add-back", nil, "revert the numeric column `TABLE.COLUMN` by its difference; implies --merge (can be repeated)")
 	f.BoolVar(&u.skipTransactions, "skip-transactions", false, "leave out the transactions that have a conflict, and those that they block")
-	_ = f.SetAnnotation("skip-transactions", values.CommandLineOnly, []string{"true"}) // the flag exists
+	commandLineOnly(f, "skip-transactions")
 	f.BoolVar(&u.running.SkipConflicts, "skip-conflicts", false, "leave the rows in conflict alone, and undo the others, even of the same transactions")
 	f.BoolVar(&u.planning.TrustKeys, "trust-keys", false, "where the history cannot tell, assume that no key was reused or renumbered, and that the undo has not run")
 	f.BoolVar(&u.planning.RevertDefinitions, "revert-definitions", false, "also revert replaced functions, views, policies, row security, defaults and triggers, and the renames of rolled-back migrations")

@@ -2,8 +2,6 @@ package main
 
 import (
 	"cmp"
-	"fmt"
-	"io"
 	"runtime"
 
 	"github.com/spf13/cobra"
@@ -27,11 +25,8 @@ supports. A node refuses to open data in a newer format; see docs/operating.md.`
 				Go         string     `json:"go"`
 				PostgreSQL []pg.Major `json:"postgresql"`
 			}{node.ThisBuild(), runtime.Version(), pg.Majors()}
-			return g.print(cmd.OutOrStdout(), v, func(w io.Writer) error {
-				_, err := fmt.Fprintf(w, "everpage %s, for PostgreSQL %s\ncommit %s, %s\nformats: cluster state %d, page store %d\n",
-					v.Version, pg.MajorRange(), cmp.Or(v.Commit, "unknown"), v.Go, v.Formats.Cluster, v.Formats.PageStore)
-				return err
-			})
+			return g.printf(cmd.OutOrStdout(), v, "everpage %s, for PostgreSQL %s\ncommit %s, %s\nformats: cluster state %d, page store %d\n",
+				v.Version, pg.MajorRange(), cmp.Or(v.Commit, "unknown"), v.Go, v.Formats.Cluster, v.Formats.PageStore)
 		},
 	}
 }

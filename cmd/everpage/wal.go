@@ -4,6 +4,7 @@ import (
 	"bufio"
 	"fmt"
 	"io"
+	"maps"
 	"os"
 	"slices"
 	"strconv"
@@ -143,12 +144,7 @@ func verdict(r *verify.Report) error {
 func printReport(w io.Writer, r *verify.Report, took time.Duration) error {
 	fmt.Fprintf(w, "PostgreSQL %d, %s to %s: %d records in %s (%s)\n\n", r.Major, r.Start, r.End, r.Records, took.Round(time.Millisecond), r.EndReason)
 	rows := [][]string{{"RECORD", "RECORDS", "PAGES COMPARED", "MISMATCHES"}}
-	var names []string
-	for name := range r.Types {
-		names = append(names, name)
-	}
-	slices.Sort(names)
-	for _, name := range names {
+	for _, name := range slices.Sorted(maps.Keys(r.Types)) {
 		t := r.Types[name]
 		rows = append(rows, []string{name, strconv.FormatUint(t.Records, 10), strconv.FormatUint(t.Pages, 10), strconv.FormatUint(t.Mismatches, 10)})
 	}
@@ -159,12 +155,7 @@ func printReport(w io.Writer, r *verify.Report, took time.Duration) error {
 	fmt.Fprintf(w, "\nvisibility map pages compared: %d; bits that only the primary has (safe): %d\n", r.VMCompared, r.VMMissing)
 	if f := r.Final; f != nil {
 		fmt.Fprintf(w, "final directory: %d pages compared, %d identical, %d SLRU segments and small files\n", f.Pages, f.Identical, f.Objects)
-		var kinds []string
-		for kind := range f.Tolerated {
-			kinds = append(kinds, kind)
-		}
-		slices.Sort(kinds)
-		for _, kind := range kinds {
+		for _, kind := range slices.Sorted(maps.Keys(f.Tolerated)) {
 			fmt.Fprintf(w, "  tolerated, because not determined by WAL: %s: %d\n", kind, f.Tolerated[kind])
 		}
 	}

@@ -3,6 +3,7 @@ package target
 import (
 	"context"
 	"fmt"
+	"sync"
 	"time"
 
 	"everpage/cmd/rows/change/rowout"
@@ -175,9 +176,8 @@ func Pin(ctx context.Context, c *pageapi.Client, pos pageapi.Position) (release 
 // keepLease renews a lease until release is called.
 func keepLease(ctx context.Context, c *pageapi.Client, l pageapi.Lease) (release func()) {
 	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx))
-	done := make(chan struct{})
-	go func() {
-		defer close(done)
+	var renewing sync.WaitGroup
+	renewing.Go(func() {
 		tick := time.NewTicker(leaseDuration / 6)
 		defer tick.Stop()
 		for {
@@ -192,10 +192,10 @@ func keepLease(ctx context.Context, c *pageapi.Client, l pageapi.Lease) (release
 			}
 			end()
 		}
-	}()
+	})
 	return func() {
 		cancel()
-		<-done
+		renewing.Wait()
 		short, end := context.WithTimeout(context.WithoutCancel(ctx), leaseDuration/12)
 		defer end()
 		_, _ = c.Lease(short, l, 0) // it ends by itself

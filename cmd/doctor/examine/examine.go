@@ -89,12 +89,7 @@ func Source(ctx context.Context, c *pageapi.Client, home clone.Home) (*doctor.Re
 			return nil
 		})
 	}
-	var alive []*pb.NodeStatus
-	for _, n := range r.Status.Nodes {
-		if n.Alive {
-			alive = append(alive, n)
-		}
-	}
+	alive := slices.DeleteFunc(slices.Clone(r.Status.Nodes), func(n *pb.NodeStatus) bool { return !n.Alive })
 	r.Stores = make([]doctor.Store, len(alive))
 	for i, n := range alive {
 		all.Go(func() error {

@@ -2,7 +2,10 @@
 // of the three, so it must not be advised while another one has the only good copy of something.
 package advice
 
-import "fmt"
+import (
+	"fmt"
+	"strings"
+)
 
 // Facts say who alone has a good copy of some pages or commits.
 type Facts struct {
@@ -50,14 +53,11 @@ const NewHistoryOfManaged = `follow "A new history" in docs/primary.md`
 
 // For returns the steps of the ways that Choose allows.
 func For(f Facts, s Setup) string {
-	text := ""
-	for i, way := range Choose(f) {
-		if i > 0 {
-			text += "; "
-		}
-		text += s.steps(way)
+	var steps []string
+	for _, way := range Choose(f) {
+		steps = append(steps, s.steps(way))
 	}
-	return text
+	return strings.Join(steps, "; ")
 }
 
 func (s Setup) steps(way Way) string {

@@ -64,8 +64,7 @@ func (f *GetPage) Run(ctx context.Context, c *pageapi.Client, at pg.LSN, timeout
 		return nil, err
 	}
 	for _, s := range b.sets {
-		for from := 0; from < len(s.blocks); from += pageapi.MaxBatch {
-			blocks := s.blocks[from:min(from+pageapi.MaxBatch, len(s.blocks))]
+		for blocks := range slices.Chunk(s.blocks, pageapi.MaxBatch) {
 			if _, err := b.c.Pages(ctx, b.at, s.rel, blocks, make([]byte, len(blocks)*pg.BlockSize)); err != nil {
 				return nil, err
 			}

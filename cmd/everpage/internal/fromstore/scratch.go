@@ -21,8 +21,6 @@ type scratch struct {
 	path   string // by which the node reaches it
 }
 
-const scratchPrefix = datadir.ScratchPrefix
-
 // placeScratch makes a scratch directory beside a destination. If there is none, or that fails, it uses tempDir.
 func placeScratch(destination, tempDir string) (*scratch, error) {
 	if destination != "" {
@@ -70,7 +68,7 @@ func beside(destination string) (string, error) {
 // newScratch makes a scratch directory, and removes the abandoned ones beside it.
 func newScratch(parent string) (*scratch, error) {
 	removeAbandoned(parent)
-	dir, err := os.MkdirTemp(parent, scratchPrefix)
+	dir, err := os.MkdirTemp(parent, datadir.ScratchPrefix)
 	if err != nil {
 		return nil, err
 	}
@@ -129,7 +127,7 @@ func (s *scratch) remove() error {
 func removeAbandoned(parent string) {
 	entries, _ := os.ReadDir(parent)
 	for _, e := range entries {
-		if !strings.HasPrefix(e.Name(), scratchPrefix) {
+		if !strings.HasPrefix(e.Name(), datadir.ScratchPrefix) {
 			continue
 		}
 		dir := filepath.Join(parent, e.Name())
