@@ -84,6 +84,13 @@ func (b *browser) do(actions ...chromedp.Action[chromedp.Void]) {
 	}
 }
 
+func (b *browser) hasNoComplaints() {
+	b.t.Helper()
+	for len(b.complaints) > 0 {
+		b.t.Errorf("the browser complains: %s", <-b.complaints)
+	}
+}
+
 // get is what an expression of the page gives, once its promise is kept.
 func get[T any](b *browser, expression string) T {
 	b.t.Helper()
@@ -193,9 +200,50 @@ func startConsole(t *testing.T, n *nodetest.Node, flags ...string) (link string,
 	}
 }
 
+// serve is startConsole in this process, with a function in place of the commands.
+func serve(t *testing.T, ask console.Ask) (link string, stop func()) {
+	t.Helper()
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	ctx, cancel := context.WithCancel(t.Context())
+	links := make(chan string, 1)
+	var served errgroup.Group
+	served.Go(func() error {
+		return console.Serve(ctx, console.Site{Listener: l}, ask, console.Access{}, func(link string) error { links <- link; return nil })
+	})
+	return <-links, func() {
+		cancel()
+		if err := served.Wait(); err != nil {
+			t.Error(err)
+		}
+	}
+}
+
+// startClones lets the consoles of a test start clones.
+func startClones(t *testing.T, node *nodetest.Node, major int) *nodetest.Clones {
+	t.Helper()
+	clones, err := nodetest.StartClones(node)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() {
+		if err := clones.Close(); err != nil {
+			t.Error(err)
+		}
+	})
+	programs, err := pgtest.Fetch(t.Context(), major)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Setenv("EVERPAGE_CLONES", clones.Dir)
+	t.Setenv("EVERPAGE_PG_BIN", programs)
+	return clones
+}
+
 // TestConsole opens the console in a browser, beside a node and a primary under load: its figures are those of the command line.
 func TestConsole(t *testing.T) {
-	pgtest.NeedsServer(t)
 	build(t)
 	primary := pgtest.New(t, pgtest.Config{Major: 17})
 	primary.MustSQL(t, "postgres",
@@ -206,21 +254,7 @@ func TestConsole(t *testing.T) {
 	primary.MustSQL(t, "postgres", "update orders set amount = amount + 1 where id < 20", "delete from orders where id = 3", "select pg_create_restore_point('before-deploy')",
 		"insert into orders select i, 'customer ' || i, i from generate_series(501, 520) i", "checkpoint")
 
-	clones, err := nodetest.StartClones(node)
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() {
-		if err := clones.Close(); err != nil {
-			t.Error(err)
-		}
-	})
-	programs, err := pgtest.Fetch(t.Context(), 17)
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Setenv("EVERPAGE_CLONES", clones.Dir)
-	t.Setenv("EVERPAGE_PG_BIN", programs)
+	clones := startClones(t, node, 17)
 	link, stop := startConsole(t, node)
 	b := openBrowser(t)
 	b.do(chromedp.Navigate(link))
@@ -305,11 +339,7 @@ func TestConsole(t *testing.T) {
 	}
 	b.picture("pages")
 
-	select {
-	case c := <-b.complaints:
-		t.Errorf("the browser complains: %s", c)
-	default:
-	}
+	b.hasNoComplaints()
 
 	// It says that the node is gone, and goes on once that is back.
 	b.do(chromedp.Click(`nav a[href="#overview"]`))
@@ -369,23 +399,8 @@ func large(t *testing.T, b *browser, node *nodetest.Node, primary *pgtest.Server
 		change(v)
 		return json.NewEncoder(w).Encode(v)
 	}
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	ctx, cancel := context.WithCancel(t.Context())
-	links := make(chan string, 1)
-	var served errgroup.Group
-	served.Go(func() error {
-		return console.Serve(ctx, console.Site{Listener: l}, ask, console.Access{}, func(link string) error { links <- link; return nil })
-	})
-	defer func() {
-		cancel()
-		if err := served.Wait(); err != nil {
-			t.Error(err)
-		}
-	}()
-	link := <-links
+	link, stop := serve(t, ask)
+	defer stop()
 	b.do(chromedp.Navigate(link))
 	b.until(`document.querySelector('h1')?.textContent === 'History has a gap' && document.querySelectorAll('tbody tr').length === 100`)
 	if row := text(b, "tbody tr"); !strings.Contains(row, "unreachable") {
@@ -415,7 +430,6 @@ func large(t *testing.T, b *browser, node *nodetest.Node, primary *pgtest.Server
 
 // After a failover the commands for a commit that main does not have name its branch.
 func TestConsoleAfterFailover(t *testing.T) {
-	pgtest.NeedsServer(t)
 	build(t)
 	primary := pgtest.New(t, pgtest.Config{Settings: map[string]string{"autovacuum": "off", "wal_keep_size": "512MB"}})
 	standby, err := primary.Standby(t.Context(), "standby", pgtest.Config{Dir: filepath.Join(t.TempDir(), "standby")})
@@ -469,7 +483,6 @@ func TestConsoleAfterFailover(t *testing.T) {
 
 // The console goes to right before an accident, and tells locked rows from deleted ones.
 func TestConsoleBeforeAnAccident(t *testing.T) {
-	pgtest.NeedsServer(t)
 	build(t)
 	primary := pgtest.New(t, pgtest.Config{Settings: map[string]string{"autovacuum": "off", "timezone": "Pacific/Chatham"}})
 	node := nodetest.New(t, nodetest.Config{Binary: *binary, Data: filepath.Join(t.TempDir(), "node")})
@@ -532,7 +545,6 @@ func TestConsoleBeforeAnAccident(t *testing.T) {
 
 // A certificate of another role than admin shows what the role may see, and the page says plainly what that is not.
 func TestConsoleWithOtherRoles(t *testing.T) {
-	pgtest.NeedsServer(t)
 	build(t)
 	primary := pgtest.New(t, pgtest.Config{})
 	node := nodetest.New(t, nodetest.Config{Binary: *binary, Data: filepath.Join(t.TempDir(), "node")})
@@ -572,9 +584,10 @@ func TestConsoleWithOtherRoles(t *testing.T) {
 	}
 }
 
-// build makes the binary for a test, unless one was named.
+// build makes the binary for a test, unless one was named. It skips the test if no server may run.
 func build(t *testing.T) {
 	t.Helper()
+	pgtest.NeedsServer(t)
 	if *binary != "" {
 		return
 	}

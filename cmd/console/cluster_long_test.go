@@ -73,7 +73,6 @@ func (b *browser) fitsScreen() {
 
 // The Overview follows the loss of a node, its return and a move of the primary, under load. The times are only logged.
 func TestConsoleOfLocalCluster(t *testing.T) {
-	pgtest.NeedsServer(t)
 	build(t)
 	cluster := startLocalCluster(t)
 	b := openBrowser(t)
@@ -233,7 +232,6 @@ func (c localCluster) signal(pid int, signal syscall.Signal) {
 
 // The headline names a missing spare, a frozen server or agent, and a missing primary.
 func TestConsoleOfAnAilingPrimary(t *testing.T) {
-	pgtest.NeedsServer(t)
 	build(t)
 	cluster := startLocalCluster(t)
 	b := openBrowser(t)

@@ -100,8 +100,7 @@ func TestLinkExpires(t *testing.T) {
 }
 
 func TestForeignPagesGetNothing(t *testing.T) {
-	v, token := newVisitor(t, echo)
-	v.want(http.StatusOK, "POST", "/session", token)
+	v := signedIn(t, echo)
 	for _, name := range []string{"evil.example:8430", "localhost:8430", "127.0.0.1", ""} {
 		foreign := *v
 		foreign.host = name
@@ -169,7 +168,7 @@ func TestViewsRunTheirCommandOnly(t *testing.T) {
 }
 
 func TestErrorsAreToldAndFindingsShown(t *testing.T) {
-	v, token := newVisitor(t, func(_ context.Context, w io.Writer, args ...string) error {
+	v := signedIn(t, func(_ context.Context, w io.Writer, args ...string) error {
 		switch {
 		case slices.Contains(args, "info"):
 			return errors.New("no node answers")
@@ -179,7 +178,6 @@ func TestErrorsAreToldAndFindingsShown(t *testing.T) {
 		io.WriteString(w, `{"healthy": false}`)
 		return errors.New("1 things are wrong")
 	})
-	v.do("POST", "/session", token)
 	if code, text := v.do("GET", "/view/info", ""); code != http.StatusBadGateway || !strings.Contains(text, "no node answers") {
 		t.Errorf("%d %s", code, text)
 	}

@@ -6,7 +6,6 @@ import (
 	"context"
 	"fmt"
 	"io"
-	"net"
 	"os"
 	"path/filepath"
 	"slices"
@@ -18,9 +17,7 @@ import (
 	cdpbrowser "github.com/chromedp/cdproto/browser"
 	"github.com/chromedp/cdproto/emulation"
 	"github.com/chromedp/chromedp"
-	"golang.org/x/sync/errgroup"
 
-	"everpage/cmd/console"
 	"everpage/deploy/test/nodetest"
 	"everpage/deploy/test/pgtest"
 )
@@ -85,7 +82,6 @@ func (in *incident) nextHour(t *testing.T) {
 const oddTable = "\"<img src=x>'\n\u202egnp\""
 
 func newIncident(t *testing.T, behind time.Duration) *incident {
-	pgtest.NeedsServer(t)
 	build(t)
 	in := &incident{behind: behind, primary: pgtest.New(t, pgtest.Config{Major: 16, Settings: map[string]string{"autovacuum": "off"}})}
 	in.primary.MustSQL(t, "postgres", "create database shop", "create table scores as select generate_series(1, 500) n")
@@ -118,21 +114,7 @@ func newIncident(t *testing.T, behind time.Duration) *incident {
 	})
 	in.node.Must(t, "backup", "now") // du counts only what is on disk
 
-	var err error
-	if in.clones, err = nodetest.StartClones(in.node); err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() {
-		if err := in.clones.Close(); err != nil {
-			t.Error(err)
-		}
-	})
-	programs, err := pgtest.Fetch(t.Context(), 16)
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Setenv("EVERPAGE_CLONES", in.clones.Dir)
-	t.Setenv("EVERPAGE_PG_BIN", programs)
+	in.clones = startClones(t, in.node, 16)
 	return in
 }
 
@@ -219,11 +201,7 @@ func TestConsoleInAnIncident(t *testing.T) {
 	open("relations")
 	b.shows(".sizes", "shop.public.coupons (dropped)", "shop.public.coupons_pkey (dropped)")
 	b.picture("incident-relations")
-	select {
-	case c := <-b.complaints:
-		t.Errorf("the browser complains: %s", c)
-	default:
-	}
+	b.hasNoComplaints()
 
 	// A part of a DROP is called a part.
 	open("transaction?xid=" + in.drop)
@@ -368,23 +346,8 @@ func incomplete(t *testing.T, b *browser, in *incident) {
 		_, err := io.WriteString(w, in.node.Run(ctx, append([]string{"-o", "json"}, args...)...).Stdout)
 		return err
 	}
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	ctx, cancel := context.WithCancel(t.Context())
-	links := make(chan string, 1)
-	var served errgroup.Group
-	served.Go(func() error {
-		return console.Serve(ctx, console.Site{Listener: l}, ask, console.Access{}, func(link string) error { links <- link; return nil })
-	})
-	defer func() {
-		cancel()
-		if err := served.Wait(); err != nil {
-			t.Error(err)
-		}
-	}()
-	link := <-links
+	link, stop := serve(t, ask)
+	defer stop()
 	b.do(chromedp.Navigate(link), chromedp.Click(`header a[href="#time"]`))
 	b.shows(".notable", "incomplete", "from 0/1 to 0/5 was not searched", "Could not read shop.public.cart: it is unlogged")
 	if got := text(b, ".notable"); strings.Contains(got, "No transaction") {

@@ -22,7 +22,6 @@ func (b *browser) isOnScreen(selector string) {
 
 // The views of pages, relations and searches follow what the user does to the database and in the browser.
 func TestConsoleFollowsItsUser(t *testing.T) {
-	pgtest.NeedsServer(t)
 	build(t)
 	primary := pgtest.New(t, pgtest.Config{Settings: map[string]string{"autovacuum": "off"}})
 	primary.MustSQL(t, "postgres", "create extension pageinspect",

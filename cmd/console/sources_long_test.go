@@ -16,7 +16,6 @@ import (
 
 // With two named sources the console begins with the list, and each view is about the source that is selected.
 func TestConsoleWithSources(t *testing.T) {
-	pgtest.NeedsServer(t)
 	build(t)
 	node := nodetest.New(t, nodetest.Config{Binary: *binary, Data: filepath.Join(t.TempDir(), "node"), Args: []string{"--node", "node1"}})
 	servers := map[string]*pgtest.Server{}
@@ -51,13 +50,10 @@ func TestConsoleWithSources(t *testing.T) {
 	b.shows("h1", "1 of 2 sources needs attention")
 	b.shows(".sources tbody tr:last-child", "waiting")
 	b.picture("sources")
-	for len(b.complaints) > 0 {
-		t.Errorf("the browser complains: %s", <-b.complaints)
-	}
+	b.hasNoComplaints()
 }
 
 func TestConsoleListsBranches(t *testing.T) {
-	pgtest.NeedsServer(t)
 	build(t)
 	node := nodetest.New(t, nodetest.Config{Binary: *binary, Data: filepath.Join(t.TempDir(), "node")})
 	node.Must(t, "attach", pgtest.New(t, pgtest.Config{}).URI("postgres"), "--wait")
@@ -79,7 +75,5 @@ func TestConsoleListsBranches(t *testing.T) {
 	b.shows(".branches tbody tr:nth-child(3)", "retry")
 	b.shows(".connect", "everpage branch url staging", "everpage branch exec staging --endpoint 127.0.0.1:5433 --server "+node.Address()+" -- psql")
 	b.picture("branches")
-	for len(b.complaints) > 0 {
-		t.Errorf("the browser complains: %s", <-b.complaints)
-	}
+	b.hasNoComplaints()
 }

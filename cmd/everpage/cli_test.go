@@ -1,9 +1,6 @@
 package main
 
 import (
-	"io"
-	"os"
-	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -21,15 +18,7 @@ func TestMistakesHaveTheirExitCode(t *testing.T) {
 		{"lsn --lsn 0/1 --xid 4", exitUsage}, {"lsn --time yesteryear", exitUsage}, {"lsn --time -2h --timeout 2s --server " + closed, exitUnreachable}, {"status --timeout 2s --server " + closed, exitUnreachable},
 		{"wal dump /nonexistent", exitFailed}, {"version", exitOK}, {"page --help", exitOK},
 	} {
-		root := newRoot()
-		root.SetOut(io.Discard)
-		root.SetArgs(strings.Fields(c.args))
-		code := exitOK
-		err := root.ExecuteContext(t.Context())
-		if err != nil {
-			code = exitCode(err)
-		}
-		if code != c.want {
+		if code, err := invoke(t, t.Context(), strings.Fields(c.args)...); code != c.want {
 			t.Errorf("everpage %s: exit code %d (%v), want %d", c.args, code, err, c.want)
 		}
 	}
@@ -37,16 +26,9 @@ func TestMistakesHaveTheirExitCode(t *testing.T) {
 
 // A flag wins over the environment, which wins over the file.
 func TestFlagsEnvironmentAndFile(t *testing.T) {
-	file := filepath.Join(t.TempDir(), "everpage.yaml")
-	if err := os.WriteFile(file, []byte("server: file:1\ntimeout: 3s\nquiet: true\nwal-keep-size: 7\n"), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	file := configFile(t, "server: file:1\ntimeout: 3s\nquiet: true\nwal-keep-size: 7\n")
 	complete := func(args ...string) (*globals, error) {
-		root := newRoot()
-		status, _, err := root.Find([]string{"status"})
-		if err != nil {
-			t.Fatal(err)
-		}
+		status := find(t, newRoot(), "status")
 		g := &globals{}
 		g.flags(status.Flags())
 		if err := status.ParseFlags(args); err != nil {
@@ -63,9 +45,7 @@ func TestFlagsEnvironmentAndFile(t *testing.T) {
 	if g.server != "flag:1" || g.timeout != 4*time.Second || !g.quiet {
 		t.Errorf("server %s, timeout %s, quiet %t: want flag:1 of the flag, 4s of the environment, true of the file", g.server, g.timeout, g.quiet)
 	}
-	if err := os.WriteFile(file, []byte("serverr: typo:1\n"), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	t.Setenv("EVERPAGE_CONFIG", configFile(t, "serverr: typo:1\n"))
 	if _, err := complete(); exitCode(err) != exitUsage || !strings.Contains(err.Error(), `unknown key "serverr"`) {
 		t.Errorf("an unknown key in the file: %v", err)
 	}
@@ -73,16 +53,10 @@ func TestFlagsEnvironmentAndFile(t *testing.T) {
 
 // Sizes are read alike wherever they are given; what can't be read is named, with an example.
 func TestSizesOfFlagsEnvironmentAndFile(t *testing.T) {
-	file := filepath.Join(t.TempDir(), "everpage.yaml")
-	if err := os.WriteFile(file, []byte("disk-budget: 50GB\nmemtable-size: 33554432\ncache: 1.5GB\njoin: [a:1, b:2]\n"), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	file := configFile(t, "disk-budget: 50GB\nmemtable-size: 33554432\ncache: 1.5GB\njoin: [a:1, b:2]\n")
 	t.Setenv("EVERPAGE_CONFIG", file)
 	t.Setenv("EVERPAGE_WAL_KEEP_SIZE", "512MiB")
-	serve, _, err := newRoot().Find([]string{"serve"})
-	if err != nil {
-		t.Fatal(err)
-	}
+	serve := find(t, newRoot(), "serve")
 	g := &globals{}
 	g.flags(serve.Flags())
 	if err := serve.ParseFlags([]string{"--gc-rate", "64 MB"}); err != nil {

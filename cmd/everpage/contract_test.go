@@ -36,6 +36,16 @@ func leaves(c *cobra.Command) (out []*cobra.Command) {
 	return out
 }
 
+// find returns the command that a command line runs.
+func find(t *testing.T, root *cobra.Command, args ...string) *cobra.Command {
+	t.Helper()
+	cmd, _, err := root.Find(args)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return cmd
+}
+
 // invoke is the exit code of a command line.
 func invoke(t *testing.T, ctx context.Context, args ...string) (int, error) {
 	t.Helper()

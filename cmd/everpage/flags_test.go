@@ -23,10 +23,7 @@ func configFile(t *testing.T, content string) string {
 func parsed(t *testing.T, args ...string) (flags *pflag.FlagSet, warnings string, err error) {
 	t.Helper()
 	root := newRoot()
-	cmd, _, err := root.Find(args)
-	if err != nil {
-		t.Fatal(err)
-	}
+	cmd := find(t, root, args...)
 	cmd.PreRunE = nil
 	cmd.Args, cmd.RunE = cobra.ArbitraryArgs, func(*cobra.Command, []string) error { return nil }
 	var stderr strings.Builder

@@ -132,10 +132,7 @@ func TestFlagsHaveOneDefault(t *testing.T) {
 
 func TestGroupsHaveEachFlagOnce(t *testing.T) {
 	for path, groups := range flagGroups {
-		c, _, err := newRoot().Find(strings.Fields(path)[1:])
-		if err != nil {
-			t.Fatal(err)
-		}
+		c := find(t, newRoot(), strings.Fields(path)[1:]...)
 		var grouped, all []string
 		for _, group := range groups {
 			grouped = append(grouped, group.flags...)

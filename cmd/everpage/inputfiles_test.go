@@ -49,9 +49,7 @@ func TestHugeFilesAreRefused(t *testing.T) {
 		"status --config", "status --tls-cert", "sql --clones c --hba", "branch create dev --init",
 		"serve --data d --gossip-key-file", "serve --data d --store file:///s --store-key-file",
 	} {
-		root := newRoot()
-		root.SetArgs(append(strings.Fields(line), huge))
-		if err := root.ExecuteContext(t.Context()); err == nil || !strings.Contains(err.Error(), "is larger than") {
+		if _, err := invoke(t, t.Context(), append(strings.Fields(line), huge)...); err == nil || !strings.Contains(err.Error(), "is larger than") {
 			t.Errorf("%s: %.200v", line, err)
 		}
 	}

@@ -37,10 +37,7 @@ func TestRestoreRefusesBeforeItStarts(t *testing.T) {
 		fromStore:                           "is not empty",
 	} {
 		root := newRoot()
-		cmd, _, err := root.Find([]string{"restore"})
-		if err != nil {
-			t.Fatal(err)
-		}
+		cmd := find(t, root, "restore")
 		cmd.RunE = func(*cobra.Command, []string) error { return nil }
 		root.SetOut(io.Discard)
 		root.SetArgs(append([]string{"restore", dir}, strings.Fields(flags)...))

@@ -3,7 +3,6 @@ package main
 import (
 	"context"
 	"errors"
-	"io"
 	"log/slog"
 	"os"
 	"strings"
@@ -32,11 +31,8 @@ func TestServeRefusesBadSettings(t *testing.T) {
 		"--local-roles a=reader:shop,a=reader":                      "contradicts",
 		"--only sql":                                                "sql requires --sql",
 	} {
-		root := newRoot()
-		root.SetOut(io.Discard)
-		root.SetArgs(strings.Fields("serve --data variables/data " + args)) // no node can start there
-		err := root.ExecuteContext(t.Context())
-		if exitCode(err) != exitUsage || !strings.Contains(err.Error(), want) || strings.Contains(err.Error(), "hidden") {
+		code, err := invoke(t, t.Context(), strings.Fields("serve --data variables/data "+args)...) // no node can start there
+		if code != exitUsage || !strings.Contains(err.Error(), want) || strings.Contains(err.Error(), "hidden") {
 			t.Errorf("%s: got %v, want a usage error with %q and no secret", args, err, want)
 		}
 	}

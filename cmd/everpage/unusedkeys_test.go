@@ -15,10 +15,7 @@ func unusedKeys(t *testing.T, file string, args ...string) string {
 	t.Helper()
 	g := &globals{}
 	root := g.newRoot()
-	serve, _, err := root.Find([]string{"serve"})
-	if err != nil {
-		t.Fatal(err)
-	}
+	serve := find(t, root, "serve")
 	serve.RunE = func(*cobra.Command, []string) error { return nil }
 	root.SetArgs(append([]string{"serve", "--config", configFile(t, file)}, args...))
 	if err := root.ExecuteContext(t.Context()); err != nil {
@@ -67,10 +64,7 @@ func TestSampleFileHasNoUnusedKey(t *testing.T) {
 
 func TestLookalikesAreFlags(t *testing.T) {
 	root := newRoot()
-	serve, _, err := root.Find([]string{"serve"})
-	if err != nil {
-		t.Fatal(err)
-	}
+	serve := find(t, root, "serve")
 	for key, meant := range lookalikes {
 		if !knownFlag(root, key) || knownFlag(serve, key) || !knownFlag(serve, meant.key) {
 			t.Errorf("%s must be a flag of another command, and %s one of serve", key, meant.key)

@@ -6,8 +6,6 @@ import (
 	"time"
 
 	"everpage/cmd/internal/values"
-	"everpage/deploy/test/nodetest"
-	"everpage/deploy/test/pgtest"
 	"everpage/pageapi"
 	"everpage/wal/pg"
 )
@@ -52,30 +50,16 @@ func TestSuggestedTimeHasAMargin(t *testing.T) {
 
 func TestPastedTimeOfACommit_Slow(t *testing.T) {
 	ctx := t.Context()
-	must := func(err error) {
-		t.Helper()
-		if err != nil {
-			t.Fatal(err)
-		}
-	}
-	s := pgtest.New(t, pgtest.Config{Major: 15, Settings: map[string]string{"autovacuum": "off"}})
-	binary, err := nodetest.Build(ctx, t.TempDir())
-	must(err)
-	n := nodetest.New(t, nodetest.Config{Binary: binary, Data: t.TempDir()})
-	n.Must(t, "attach", s.URI("postgres"), "--wait", "--quiet")
-	s.MustSQL(t, "postgres", "create table t ()")
-	c, err := n.Client()
-	must(err)
-	defer c.Close()
+	_, c := recordOneCommit(t, map[string]string{"autovacuum": "off"})
 	var messages strings.Builder
 	r := Resolver{Client: c, Timeout: time.Minute, Messages: &messages}
 	latest, err := r.Resolve(ctx, Spec{})
-	must(err)
+	must(t, err)
 	committed := latest.LastCommit()
 	_, err = r.resolveSpan(ctx, SpanSpec{From: committed.Format(time.RFC3339Nano)})
-	must(err)
+	must(t, err)
 	_, err = r.resolveSpan(ctx, SpanSpec{To: committed.Format(time.RFC3339)})
-	must(err)
+	must(t, err)
 	for _, want := range []string{"is the time of the last commit", "warning: --from leaves out", "warning: --to means the start"} {
 		if !strings.Contains(messages.String(), want) {
 			t.Errorf("no %q in:\n%s", want, &messages)

@@ -13,28 +13,35 @@ import (
 	pb "everpage/pageapi/pagepb/everpage/v1"
 )
 
-func TestSpanIsReportedOnlyIfItsLeaseLasted(t *testing.T) {
-	ctx := t.Context()
-	must := func(err error) {
-		t.Helper()
-		if err != nil {
-			t.Fatal(err)
-		}
+func must(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
 	}
-	s := pgtest.New(t, pgtest.Config{Major: 15})
-	binary, err := nodetest.Build(ctx, t.TempDir())
-	must(err)
+}
+
+// recordOneCommit returns a node and its client. Its primary has created a table since the base backup.
+func recordOneCommit(t *testing.T, settings map[string]string) (*nodetest.Node, *pageapi.Client) {
+	s := pgtest.New(t, pgtest.Config{Major: 15, Settings: settings})
+	binary, err := nodetest.Build(t.Context(), t.TempDir())
+	must(t, err)
 	n := nodetest.New(t, nodetest.Config{Binary: binary, Data: t.TempDir()})
 	n.Must(t, "attach", s.URI("postgres"), "--wait", "--quiet")
 	s.MustSQL(t, "postgres", "create table t ()")
 	c, err := n.Client()
-	must(err)
-	defer c.Close()
+	must(t, err)
+	t.Cleanup(func() { c.Close() })
+	return n, c
+}
+
+func TestSpanIsReportedOnlyIfItsLeaseLasted(t *testing.T) {
+	ctx := t.Context()
+	n, c := recordOneCommit(t, nil)
 	leases := func() []*pb.LeaseStatus {
 		admin, _, err := c.Admin(ctx)
-		must(err)
+		must(t, err)
 		status, err := admin.Status(ctx, &pb.StatusRequest{})
-		must(err)
+		must(t, err)
 		return status.Leases
 	}
 	for lose, want := range map[bool]pageapi.Code{false: pageapi.OK, true: pageapi.OutOfWindow} {

@@ -12,9 +12,7 @@ import (
 func TestTimesAreEchoed(t *testing.T) {
 	zone := func(name string) *time.Location {
 		z, err := values.ParseZone(name)
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		return z
 	}
 	const berlin = "2026-03-01 12:00 is 2026-03-01 12:00:00+01:00 (time zone Europe/Berlin)"

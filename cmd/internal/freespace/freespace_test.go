@@ -37,15 +37,11 @@ func TestCache(t *testing.T) {
 			t.Errorf("%s: got %v and error %v, want %v", key, got, err, maps)
 		}
 	}
-	if err := cache.Save("dev", saved); err != nil {
-		t.Fatal(err)
-	}
+	must(t, cache.Save("dev", saved))
 	cache.Expire(time.Now())
 	want("dev", saved)
 	want("other", nil)
-	if err := os.Truncate(cache.path("dev"), 30); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.Truncate(cache.path("dev"), 30))
 	if _, err := cache.Load("dev"); err == nil {
 		t.Error("a torn file was loaded")
 	}

@@ -162,10 +162,7 @@ func TestLocalTimes(t *testing.T) {
 		{"Europe/Berlin", plain, "2026-03-01 12:00 +530", "unexpected"},
 		{"Europe/Berlin", plain, "2026-03-01 12:00 Local", "unknown time zone"},
 	} {
-		zone, err := time.LoadLocation(c.zone)
-		if err != nil {
-			t.Fatal(err)
-		}
+		zone := mustZone(t, c.zone)
 		now, ok := explicit(c.now)
 		if !ok {
 			t.Fatal(c.now)

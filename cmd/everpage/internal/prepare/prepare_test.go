@@ -23,16 +23,9 @@ func TestScriptPreparesServer(t *testing.T) {
 	s := pgtest.New(t, pgtest.Config{})
 	s.MustSQL(t, "postgres", "CREATE DATABASE "+pgx.Identifier{odd}.Sanitize())
 	hba := filepath.Join(s.DataDir(), "pg_hba.conf")
-	if err := os.WriteFile(hba, []byte("local all postgres trust\nhost all postgres all trust"), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	restart := func() {
-		if err := s.Restart(t.Context()); err != nil {
-			t.Fatal(err)
-		}
-	}
+	succeed(t, os.WriteFile(hba, []byte("local all postgres trust\nhost all postgres all trust"), 0o600))
 	s.MustSQL(t, "postgres", "ALTER SYSTEM SET wal_level = minimal", "ALTER SYSTEM SET max_wal_senders = 0")
-	restart()
+	succeed(t, s.Restart(t.Context()))
 
 	for _, c := range []struct{ role, database string }{{"replicator", ""}, {odd, odd}} {
 		uri := url.URL{Scheme: "postgresql", User: url.UserPassword(c.role, password), Host: fmt.Sprint("127.0.0.1:", s.Port()), Path: "/" + c.database}
@@ -50,11 +43,9 @@ func TestScriptPreparesServer(t *testing.T) {
 				t.Fatalf("%v\n%s", err, script)
 			}
 		}
-		restart()
+		succeed(t, s.Restart(t.Context()))
 		plan, err := stream.Preflight(t.Context(), options)
-		if err != nil {
-			t.Fatal(err)
-		}
+		succeed(t, err)
 		for _, n := range plan.Needs {
 			if n.State == stream.Missing || n.State == stream.Unknown || len(n.Fix) > 0 {
 				t.Errorf("%s: %+v", c.role, n)
@@ -102,9 +93,7 @@ func TestUnicodePasswords(t *testing.T) {
 	s.MustSQL(t, "postgres", "CREATE USER clear; CREATE USER hashed; CREATE USER server; CREATE USER script")
 	for _, password := range []string{"pass²", "ﬁx", "a\u200bb\u00ad", "\u00ad", "e\u0301", "²\U0001F130", "²\u05d0a", "😀\u00a0", "\u05d0\u00a0a"} {
 		stored, err := verifier(password)
-		if err != nil {
-			t.Fatal(err)
-		}
+		succeed(t, err)
 		s.MustSQL(t, "postgres", fmt.Sprintf(`ALTER USER script PASSWORD '%s'; ALTER USER server PASSWORD '%s';
 			SET LOCAL password_encryption = md5; ALTER USER hashed PASSWORD '%[2]s'; ALTER USER clear PASSWORD '%[2]s'`, stored, password))
 		for _, role := range []string{"clear", "hashed", "server", "script"} {
@@ -125,9 +114,7 @@ func TestLinesNameRolesLiterally(t *testing.T) {
 	var lines []string
 	for _, role := range roles {
 		line, err := stream.HBALine(role, "", "all")
-		if err != nil {
-			t.Fatal(err)
-		}
+		succeed(t, err)
 		lines = append(lines, line)
 	}
 	s := pgtest.New(t, pgtest.Config{HBA: lines})
