@@ -66,17 +66,13 @@ func TestCertificatesScriptsAndPasswords(t *testing.T) {
 	key := ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize))
 	der, err := x509.CreateCertificate(rand.Reader, &x509.Certificate{}, &x509.Certificate{}, key.Public(), key)
 	secret, keyErr := x509.MarshalPKCS8PrivateKey(key)
-	if err := errors.Join(err, keyErr); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, errors.Join(err, keyErr))
 	cert := file(string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der})) + string(pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: secret})))
 	utf16 := file("\xff\xfe" + strings.Join(strings.Split("host all all all md5\r\n", ""), "\x00") + "\x00")
 	first, second := newEndpoint(t, n, "--tls-cert", cert, "--tls-key", cert), newEndpoint(t, n, "--hba", utf16)
 	dev := first.branch(n, "create", "dev")
 	conn, err := pgconn.Connect(t.Context(), dev)
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	defer conn.Close(t.Context())
 	want(t, second.through(dev), "select count(*) from pg_stat_activity where pid <> pg_backend_pid() and usename = user", "1")
 

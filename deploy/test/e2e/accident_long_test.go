@@ -34,9 +34,7 @@ func TestAccidentsInEachSituation(t *testing.T) {
 		rounds := []*accidentRound{s.generate(t, "job", seed), s.generate(t, "drop_type", seed), s.generate(t, "counter", seed)}
 		in.happen(rounds[0].from)
 		if s.node, s.primary = in.node, in.primary; s.node.SourceName() == "" && !s.primary.Running() {
-			if err := s.primary.StartAgain(t.Context()); err != nil {
-				t.Fatal(err)
-			}
+			noError(t, s.primary.StartAgain(t.Context()))
 		}
 		for _, r := range rounds {
 			r.check(true)
@@ -57,15 +55,11 @@ func TestAccidentsInEachSituation(t *testing.T) {
 func installORMs(t *testing.T, args ...string) (apps, tools string) {
 	t.Helper()
 	apps, err := filepath.Abs("testdata/orm")
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	install := exec.CommandContext(t.Context(), filepath.Join(apps, "tools.sh"), args...)
 	install.Stderr = t.Output()
 	out, err := install.Output()
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	return apps, strings.TrimSpace(string(out))
 }
 

@@ -57,9 +57,7 @@ type accidentScene struct {
 
 func newAccidentScene(t *testing.T, config pgtest.Config, node *nodetest.Node, primary *pgtest.Server) *accidentScene {
 	bin, err := postgres.FetchRelease(t.Context(), config.Major, config.Release)
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	pgDump, _ := exec.LookPath(filepath.Join(bin, "pg_dump"))
 	return &accidentScene{node: node, primary: primary, twins: pgtest.New(t, config), bin: bin, clones: newCloneHome(t, node).Dir, pgDump: pgDump}
 }
@@ -130,9 +128,7 @@ func (r *accidentRound) position() pg.LSN {
 		return caughtUp(r.T, r.node, r.primary)
 	}
 	end, err := r.primary.CurrentLSN(r.Context()) // a branch has no status to wait for
-	if err != nil {
-		r.Fatal(err)
-	}
+	noError(r.T, err)
 	return parseLSN(r.T, end)
 }
 

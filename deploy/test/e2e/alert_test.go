@@ -20,9 +20,7 @@ func TestAlertLeavesOutRoutine_Slow(t *testing.T) {
 	s.MustSQL(t, "postgres", "create table scores as select generate_series(1, 2000) n", "create table orders as table scores", "create table staging ()")
 	check := func(err error) {
 		t.Helper()
-		if err != nil {
-			t.Fatal(err)
-		}
+		noError(t, err)
 	}
 	check(s.ShiftClock(t.Context(), -30*time.Hour))
 	port, err := pgtest.HoldPort("127.0.0.1")

@@ -27,9 +27,7 @@ type backedUp struct {
 func newBackedUp(t *testing.T, args ...string) *backedUp {
 	t.Helper()
 	b := &backedUp{s3: s3test.New(t, t.TempDir())}
-	if err := b.s3.Bucket("history"); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, b.s3.Bucket("history"))
 	b.url = b.s3.URL("history", "cluster")
 	b.args = append([]string{"--store", b.url, "--archive-every", "300ms", "--backup-every", "2s", "--memtable-size", "2000000", "--gc-grace", "1s"}, args...)
 	b.node = nodetest.New(t, nodetest.Config{Binary: everpage, Data: filepath.Join(t.TempDir(), "node"), Env: b.s3.Env(), Args: append([]string{"--segment-blocks", "64"}, b.args...)})
@@ -54,9 +52,7 @@ func restored(t *testing.T, n *nodetest.Node) {
 func backupList(t *testing.T, n *nodetest.Node, args ...string) nodetest.Backups {
 	t.Helper()
 	b, err := n.Backups(t.Context(), args...)
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	if b.Archive == nil {
 		b.Archive = new(nodetest.Archive)
 	}
@@ -73,9 +69,7 @@ func recordedDigests(t *testing.T, n *nodetest.Node, random *rand.Rand, from, to
 			at = to
 		}
 		sum, _, err := n.Digest(t.Context(), at)
-		if err != nil {
-			t.Fatal(err)
-		}
+		noError(t, err)
 		out[at] = sum
 	}
 	return out
@@ -86,9 +80,7 @@ func compareDigests(t *testing.T, n *nodetest.Node, want map[pg.LSN]uint64) {
 	pages := 0
 	for at, sum := range want {
 		got, count, err := n.Digest(t.Context(), at)
-		if err != nil {
-			t.Fatal(err)
-		}
+		noError(t, err)
 		if got != sum {
 			t.Errorf("at %s all pages have the digest %x, it was %x", at, got, sum)
 		}
@@ -131,14 +123,10 @@ func TestRecoverFromTheStoreAlone_Slow(t *testing.T) {
 		return l.Archive.End >= last, fmt.Sprintf("%+v", l)
 	})
 	sum, _, err := b.node.Digest(t.Context(), last)
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	want[last] = sum
 	b.node.Kill9()
-	if err := os.RemoveAll(b.node.Data()); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, os.RemoveAll(b.node.Data()))
 
 	began := time.Now()
 	n := b.recovered(t)
@@ -166,9 +154,7 @@ func TestRecoverFromTheStoreAlone_Slow(t *testing.T) {
 	// And without it: nothing but the store.
 	want[last] = sum
 	n.Kill9()
-	if err := os.RemoveAll(n.Data()); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, os.RemoveAll(n.Data()))
 	again := b.recovered(t)
 	waitReadable(t, again, last)
 	compareDigests(t, again, want)

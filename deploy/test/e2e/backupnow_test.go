@@ -22,9 +22,7 @@ func TestBackupNowCoversTheCluster_Slow(t *testing.T) {
 	attach(t, nodes[0], s)
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	defer cancel()
-	if err := (&nodetest.Cluster{Nodes: nodes}).Settled(ctx, 3*8); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, (&nodetest.Cluster{Nodes: nodes}).Settled(ctx, 3*8))
 	s.MustSQL(t, "postgres", "create table t as select generate_series(1, 1000) i")
 	end := caughtUp(t, nodes[0], s)
 	for _, n := range nodes[1:] {

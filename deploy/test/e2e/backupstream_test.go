@@ -21,9 +21,7 @@ type backupGate struct {
 
 func newBackupGate(t *testing.T, s *pgtest.Server, user string) *backupGate {
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	t.Cleanup(func() { listener.Close() })
 	g := &backupGate{uri: fmt.Sprintf("postgres://%s@%s/postgres?sslmode=disable", user, listener.Addr()), open: make(chan struct{})}
 	go func() {

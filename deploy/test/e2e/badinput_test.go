@@ -65,9 +65,7 @@ func TestReadsThatCannotBeAnswered(t *testing.T) {
 	n.Kill9()
 	path := filepath.Join(n.Data(), "cluster", "identity.json")
 	right, err := os.ReadFile(path)
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	for _, c := range []struct {
 		what    string
 		content []byte
@@ -79,25 +77,17 @@ func TestReadsThatCannotBeAnswered(t *testing.T) {
 		{"of another node", bytes.Replace(right, []byte(`"name": "node1"`), []byte(`"name": "other"`), 1), "belongs to node other"},
 		{"lost", []byte("lost"), "the Raft log in that directory cannot be identified"},
 	} {
-		if err := os.WriteFile(path, c.content, 0o600); err != nil {
-			t.Fatal(err)
-		}
+		noError(t, os.WriteFile(path, c.content, 0o600))
 		if c.what == "lost" {
-			if err := os.Remove(path); err != nil {
-				t.Fatal(err)
-			}
+			noError(t, os.Remove(path))
 		}
 		if err := n.StartAgain(t.Context()); err == nil || !strings.Contains(err.Error(), c.text) {
 			t.Errorf("identity.json %s: %v", c.what, err)
 			n.Kill9()
 		}
 	}
-	if err := os.WriteFile(path, right, 0o600); err != nil {
-		t.Fatal(err)
-	}
-	if err := n.StartAgain(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, os.WriteFile(path, right, 0o600))
+	noError(t, n.StartAgain(t.Context()))
 	n.Must(t, "page", "get", rel, "0", "--lsn", at.String())
 }
 
@@ -116,15 +106,11 @@ func TestServersThatCannotBeAttached(t *testing.T) {
 	refused(t, n, 1, []string{"does not exist", "CREATE ROLE"}, "attach", as("nobody_here", "x"))
 	refused(t, n, 2, []string{"invalid connection string"}, "attach", "host=127.0.0.1 port=what")
 	closed := newPrimary(t)
-	if err := closed.Stop(t.Context(), pgtest.Fast); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, closed.Stop(t.Context(), pgtest.Fast))
 	refused(t, n, 5, []string{"unreachable", "listen_addresses"}, "attach", closed.URI("postgres"))
 
 	standby, err := s.Standby(t.Context(), "standby", pgtest.Config{Dir: filepath.Join(t.TempDir(), "standby")})
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	pgtest.CloseWith(t, standby)
 	refused(t, n, 1, []string{"standby", "specify the primary"}, "attach", standby.URI("postgres"))
 
@@ -162,27 +148,19 @@ func TestAnotherServerOnTheAddress_Slow(t *testing.T) {
 	attach(t, n, s)
 	stop := func(s *pgtest.Server) {
 		t.Helper()
-		if err := s.Stop(t.Context(), pgtest.Fast); err != nil {
-			t.Fatal(err)
-		}
+		noError(t, s.Stop(t.Context(), pgtest.Fast))
 	}
 	stop(s)
 	copied := filepath.Join(t.TempDir(), "copy")
-	if err := s.CopyCold(copied); err != nil {
-		t.Fatal(err)
-	}
-	if err := s.StartAgain(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, s.CopyCold(copied))
+	noError(t, s.StartAgain(t.Context()))
 	s.MustSQL(t, "postgres", "update t set i = -i")
 	at := caughtUp(t, n, s)
 	stop(s)
 
 	// The primary rolled back to the copy, then gone on from there.
 	old, err := pgtest.Open(t.Context(), copied, pgtest.Config{Port: s.Port(), Settings: map[string]string{"autovacuum": "off"}})
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	pgtest.CloseWith(t, old)
 	waitState(t, n, "stopped", "server's WAL ends before the WAL already received")
 	n.Must(t, "page", "get", rel, "0", "--lsn", at.String())
@@ -202,9 +180,7 @@ func TestAnotherServerOnTheAddress_Slow(t *testing.T) {
 		stop(other)
 	}
 
-	if err := s.StartAgain(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, s.StartAgain(t.Context()))
 	waitState(t, n, "streaming", "")
 	s.MustSQL(t, "postgres", "delete from t where i % 2 = 0")
 	compareStopped(t, n, s)
@@ -230,9 +206,7 @@ func TestSlotThatVanished_Slow(t *testing.T) {
 		s.MustSQL(t, "postgres", "select pg_drop_replication_slot('"+slotName+"')", "update t set i = -i")
 	}
 	dropSlot()
-	if err := n.StartAgain(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, n.StartAgain(t.Context()))
 	at := caughtUp(t, n, s) // the slot is made again, and the WAL is still there
 
 	// The WAL is gone too: a new history begins, and the old one stays.
@@ -244,15 +218,11 @@ func TestSlotThatVanished_Slow(t *testing.T) {
 	// Where a disk budget has no room for both, the new one waits until somebody decides.
 	objects := "file://" + t.TempDir()
 	n.SetArgs("--store", objects, "--disk-budget", "32MB")
-	if err := n.StartAgain(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, n.StartAgain(t.Context()))
 	waitState(t, n, "stopped", "larger --disk-budget")
 	n.Kill9()
 	n.SetArgs("--store", objects) // the budget may have evicted pages meanwhile
-	if err := n.StartAgain(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, n.StartAgain(t.Context()))
 	onBranch(t, n, 2, 1)
 	caughtUp(t, n, s)
 	n.Must(t, "page", "get", rel, "0", "--lsn", at.String(), "--branch", "1")

@@ -16,17 +16,13 @@ func TestBaseBackupThatKeepsFailing_Slow(t *testing.T) {
 	}
 	s := newPrimary(t)
 	secret := filepath.Join(s.DataDir(), "of root")
-	if err := os.WriteFile(secret, []byte("x"), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, os.WriteFile(secret, []byte("x"), 0o600))
 	n := newNode(t)
 	refused(t, n, 1, []string{`could not open file "./of root"`, "move the file elsewhere", "everpage attach"}, "attach", s.URI("postgres"), "--wait", "--quiet")
 	waitState(t, n, "stopped", "of root")
 	if told := strings.Count(n.Log(), "of root"); told != 1 {
 		t.Errorf("the log tells of the file %d times:\n%s", told, n.Log())
 	}
-	if err := os.Remove(secret); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, os.Remove(secret))
 	attach(t, n, s)
 }

@@ -25,9 +25,7 @@ func (d *sqlEndpoint) branchServer(major int, name, uri, at string) *pgtest.Serv
 	u, _ := url.Parse(uri)
 	password, _ := u.User.Password()
 	s, err := pgtest.OfBranch(d.t.Context(), major, d.port, name, password, at)
-	if err != nil {
-		d.t.Fatal(err)
-	}
+	noError(d.t, err)
 	return s
 }
 
@@ -35,9 +33,7 @@ func (d *sqlEndpoint) branchServer(major int, name, uri, at string) *pgtest.Serv
 func tableDigest(t *testing.T, s *pgtest.Server) string {
 	t.Helper()
 	databases, err := s.Databases(t.Context())
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	var b strings.Builder
 	for _, db := range databases {
 		for _, row := range s.MustSQL(t, db, `select oid::regclass, query_to_xml(format('select count(*), md5(string_agg(md5(row(ctid, t.*)::text), '''' order by ctid)) from only %s t', oid::regclass), false, true, '')
@@ -60,15 +56,11 @@ func TestBranchesOfAllMajors(t *testing.T) {
 			s.MustSQL(t, "postgres", "create extension amcheck")
 			attach(t, n, s)
 			bin, err := pgtest.Fetch(t.Context(), major)
-			if err != nil {
-				t.Fatal(err)
-			}
+			noError(t, err)
 			d := newEndpoint(t, n, "--branch-idle", "1s", "--pg-bin", bin)
 			must := func(_ string, err error) {
 				t.Helper()
-				if err != nil {
-					t.Fatal(err)
-				}
+				noError(t, err)
 			}
 			parent := d.branchServer(major, "parent", d.branch(n, "create", "parent"), "")
 			must(parent.Pgbench(t.Context(), "-i", "-q"))
@@ -174,9 +166,7 @@ func TestBranchesFollowTheirSource(t *testing.T) {
 		}
 	}
 
-	if err := p.primary.Stop(t.Context(), pgtest.Immediate); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, p.primary.Stop(t.Context(), pgtest.Immediate))
 	p.promote()
 	for range 5 {
 		p.primary.MustSQL(t, "postgres", "update filler set pad = md5(pad)", "vacuum filler", "checkpoint")

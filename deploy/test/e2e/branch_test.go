@@ -60,17 +60,13 @@ func (d *sqlEndpoint) address() string { return fmt.Sprint("127.0.0.1:", d.port)
 func (d *sqlEndpoint) start() {
 	d.t.Helper()
 	log, err := os.OpenFile(d.log, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
-	if err != nil {
-		d.t.Fatal(err)
-	}
+	noError(d.t, err)
 	defer log.Close()
 	before, _ := os.ReadFile(d.log)
 	line := slices.Concat(d.wrapper, []string{d.binary}, d.args)
 	d.cmd = exec.Command(line[0], line[1:]...)
 	d.cmd.Stderr = log
-	if err := d.cmd.Start(); err != nil {
-		d.t.Fatal(err)
-	}
+	noError(d.t, d.cmd.Start())
 	eventually(d.t, "the endpoint listens", func() (bool, string) {
 		b, _ := os.ReadFile(d.log)
 		return strings.Contains(string(b[len(before):]), "listen="), string(b[len(before):])
@@ -120,9 +116,7 @@ type listedBranch struct {
 func branchList(t *testing.T, n *nodetest.Node, args ...string) map[string]listedBranch {
 	t.Helper()
 	var list struct{ Branches []listedBranch }
-	if err := n.JSON(t.Context(), &list, append([]string{"branch", "list"}, args...)...); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, n.JSON(t.Context(), &list, append([]string{"branch", "list"}, args...)...))
 	byName := map[string]listedBranch{}
 	for _, b := range list.Branches {
 		byName[b.Name] = b
@@ -158,9 +152,7 @@ func queryFails(t *testing.T, uri, sql, text string) {
 func connectTo(t *testing.T, uri string) *pgconn.PgConn {
 	t.Helper()
 	conn, err := pgconn.Connect(t.Context(), uri)
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	t.Cleanup(func() { conn.Conn().Close() })
 	return conn
 }
@@ -168,9 +160,7 @@ func connectTo(t *testing.T, uri string) *pgconn.PgConn {
 func scriptFile(t *testing.T, sql string) string {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "init.sql")
-	if err := os.WriteFile(path, []byte(sql), 0o644); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, os.WriteFile(path, []byte(sql), 0o644))
 	return path
 }
 
@@ -220,9 +210,7 @@ func TestBranchLifecycle(t *testing.T) {
 		dir := filepath.Join(d.home.Dir, ".restored")
 		of.Must(t, "restore", dir, "--name", "past")
 		restored, err := pgtest.Open(t.Context(), dir, pgtest.Config{})
-		if err != nil {
-			t.Fatal(err)
-		}
+		noError(t, err)
 		defer restored.Close()
 		want(t, restored.URI("shop"), countOrders, "900")
 		of.Must(t, "undo", "--xid", accident, "--into", dev, "--apply", "--clones", d.home.Dir)
@@ -299,9 +287,7 @@ func TestBranchLifecycle(t *testing.T) {
 	n.Kill9()
 	refused(t, n, 5, nil, "branch", "create", "x", "--timeout", "1s")
 	d.stop(syscall.SIGKILL)
-	if err := n.StartAgain(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, n.StartAgain(t.Context()))
 	d.start()
 	want(t, dev, "select what from orders", "acknowledged")
 	n.Must(t, "branch", "rm", "dev")
@@ -324,9 +310,7 @@ func TestBranchHasOneWriter_Slow(t *testing.T) {
 	const ids = "select string_agg(id::text, ',' order by id) from orders"
 	signal := func(s syscall.Signal, nodes ...*nodetest.Node) {
 		for _, n := range nodes {
-			if err := n.Signal(s); err != nil {
-				t.Fatal(err)
-			}
+			noError(t, n.Signal(s))
 		}
 	}
 
@@ -348,18 +332,14 @@ func TestBranchHasOneWriter_Slow(t *testing.T) {
 	eventually(t, "the commit waits", func() (bool, string) {
 		return len(rowsOf(t, other, "select pid from pg_stat_activity where wait_event = 'SyncRep'")) == 1, ""
 	})
-	if err := old.CancelRequest(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, old.CancelRequest(t.Context()))
 	select {
 	case err := <-returned:
 		t.Fatalf("the commit has returned without a majority; error: %v", err)
 	case <-time.After(time.Second):
 	}
 	signal(syscall.SIGCONT, nodes[1:]...)
-	if err := <-returned; err != nil {
-		t.Fatal(err)
-	}
+	noError(t, <-returned)
 
 	// The third node misses a commit, and the endpoint hangs.
 	nodes[2].Kill9()
@@ -367,38 +347,28 @@ func TestBranchHasOneWriter_Slow(t *testing.T) {
 		_, err := pgtest.Query(t.Context(), uri, "insert into orders select 4 except select id from orders")
 		return err == nil, fmt.Sprint(err)
 	})
-	if err := errors.Join(first.cmd.Process.Signal(syscall.SIGSTOP), nodes[2].StartAgain(t.Context())); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, errors.Join(first.cmd.Process.Signal(syscall.SIGSTOP), nodes[2].StartAgain(t.Context())))
 	nodes[1].Kill9()
 	eventually(t, "the second endpoint takes over", func() (bool, string) {
 		_, err := pgtest.Query(t.Context(), second.through(uri), "select 1")
 		return err == nil, fmt.Sprint(err)
 	})
 	mustQuery(t, second.through(uri), "insert into orders values (5)")
-	if err := first.cmd.Process.Signal(syscall.SIGCONT); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, first.cmd.Process.Signal(syscall.SIGCONT))
 	if _, err := old.Exec(t.Context(), "insert into orders values (666)").ReadAll(); err == nil {
 		t.Error("the replaced server has acknowledged a commit")
 	}
 	want(t, uri, ids, "1,2,3,4,5")
 
 	// A node that was away has the branch, too.
-	if err := nodes[1].StartAgain(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, nodes[1].StartAgain(t.Context()))
 	first.stop(syscall.SIGTERM)
 	second.stop(syscall.SIGTERM)
 	var at struct{ LSN string }
-	if err := n.Source("dev").JSON(t.Context(), &at, "lsn"); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, n.Source("dev").JSON(t.Context(), &at, "lsn"))
 	lsn := parseLSN(t, at.LSN)
 	sum, _, err := n.Source("dev").Digest(t.Context(), lsn)
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	n.Kill9()
 	eventually(t, "the other nodes have the same pages", func() (bool, string) {
 		got, _, err := nodes[1].Source("dev").Digest(t.Context(), lsn)
@@ -434,9 +404,7 @@ func TestBranchAfterCollectionAndRecovery_Slow(t *testing.T) {
 
 	justAfter := func(n *nodetest.Node, point string) func() nodetest.Result {
 		var at struct{ LSN string }
-		if err := n.JSON(t.Context(), &at, "lsn", "--name", point); err != nil {
-			t.Fatal(err)
-		}
+		noError(t, n.JSON(t.Context(), &at, "lsn", "--name", point))
 		return func() nodetest.Result { return n.Run(t.Context(), "lsn", "--lsn", (parseLSN(t, at.LSN) + 8).String()) }
 	}
 	inSource, inParent := justAfter(n, "before_accident"), justAfter(n.Source("parent"), "early")

@@ -16,9 +16,7 @@ import (
 func TestBranchesUnderRealClients(t *testing.T) {
 	apps, tools := installORMs(t, "--all")
 	bin, err := pgtest.Fetch(t.Context(), pgtest.DefaultMajor)
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	n, s := newNode(t), newPrimary(t)
 	s.MustSQL(t, "postgres", "create role app login", "create database shop owner app")
 	s.MustSQL(t, "shop", "set role app", "create table orders (id int primary key)", "insert into orders select generate_series(1, 100)",

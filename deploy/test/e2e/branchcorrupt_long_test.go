@@ -89,9 +89,7 @@ func TestBranchesWithCorruptCopies(t *testing.T) {
 
 	nodes[2].Kill9()
 	flipLargest(t, filepath.Join(nodes[2].Data(), "store", "pebble", "*.sst"))
-	if err := nodes[2].StartAgain(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, nodes[2].StartAgain(t.Context()))
 	finds(nodes[2], `corrupt: branch "dev" on the disk of node new3`)
 	want(t, uri, digest, sum)
 	nodes[2].Must(t, "branch", "rm", "dev")

@@ -32,9 +32,7 @@ func markersInRestore(t *testing.T, n *nodetest.Node, branch string) map[string]
 		}
 		return err
 	})
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	return found
 }
 
@@ -43,25 +41,17 @@ func TestMaskedValuesAreErased_Slow(t *testing.T) { testErasure(t, pgtest.Defaul
 func testErasure(t *testing.T, major int) {
 	t.Parallel()
 	schema, err := os.ReadFile("testdata/marked.sql")
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	script, err := os.ReadFile("../../examples/mask.sql")
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	n, s := newNode(t), pgtest.New(t, pgtest.Config{Major: major, Settings: primarySettings()})
 	attach(t, n, s)
 	mustQuery(t, s.URI("postgres"), string(schema))
-	if err := connectTo(t, s.URI("postgres")).Exec(t.Context(), "begin; create table uncommitted as select 'zqmark-orphan' as v").Close(); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, connectTo(t, s.URI("postgres")).Exec(t.Context(), "begin; create table uncommitted as select 'zqmark-orphan' as v").Close())
 	s.MustSQL(t, "postgres", "create table flushed ()")
 	caughtUp(t, n, s)
 	bin, err := pgtest.Fetch(t.Context(), major)
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	d := newEndpoint(t, n, "--pg-bin", bin)
 
 	// The negative control: the script alone removes only the file that it truncates.

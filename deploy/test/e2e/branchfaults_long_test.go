@@ -69,9 +69,7 @@ type branchChaos struct {
 
 func (c *branchChaos) must(err error) {
 	c.t.Helper()
-	if err != nil {
-		c.t.Fatal(err)
-	}
+	noError(c.t, err)
 }
 
 func (c *branchChaos) nft(rules string) {

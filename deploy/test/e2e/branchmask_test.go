@@ -132,9 +132,7 @@ func TestDeveloperCannotFindWhatWasMasked_Slow(t *testing.T) {
 
 	t.Run("calls", func(t *testing.T) {
 		own, err := pki.Load(pki.Files{Certificate: certificates["bob"]})
-		if err != nil {
-			t.Fatal(err)
-		}
+		noError(t, err)
 		conn := connectAs(t, n.Address(), own)
 		var allowed []string
 		protoregistry.GlobalFiles.RangeFilesByPackage("everpage.v1", func(f protoreflect.FileDescriptor) bool {

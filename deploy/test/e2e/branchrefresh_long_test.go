@@ -71,9 +71,7 @@ func TestBranchesOutliveTheirRefresh(t *testing.T) {
 	kill()
 	<-fourth
 	nodes[1].Kill9()
-	if err := nodes[1].StartAgain(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, nodes[1].StartAgain(t.Context()))
 	eventually(t, "the leader deletes the abandoned refresh", func() (bool, string) {
 		return strings.Contains(nodes[0].Log()+nodes[1].Log()+nodes[2].Log(), "deleting an unfinished refresh"), ""
 	})
@@ -126,9 +124,7 @@ func testReleasedRefresh(t *testing.T, release string) {
 
 	n.Kill9()
 	n.SetBinary(everpage)
-	if err := n.StartAgain(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, n.StartAgain(t.Context()))
 	s.MustSQL(t, "shop", "insert into orders values (1, 'secret')")
 	caughtUp(t, n, s)
 	want(t, d.branch(n.WithBinary(release), "reset", "staging", "latest"), summary, "1 masked")

@@ -97,9 +97,7 @@ func TestRefreshIsChecked_Slow(t *testing.T) {
 	pr := d.branch(n, "create", "pr", "--from", "staging", developer)
 
 	// Partitions, views and uncommitted tables hold nothing new.
-	if err := connectTo(t, s.URI("shop")).Exec(t.Context(), "create temp table own (a int); commit; begin; create table open (a int)").Close(); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, connectTo(t, s.URI("shop")).Exec(t.Context(), "create temp table own (a int); commit; begin; create table open (a int)").Close())
 	production("insert into orders values (2, 'secret')", "create table events_2 partition of events for values in (2)",
 		"create materialized view copied as select what from orders")
 	n.Must(t, refresh()...)
@@ -108,9 +106,7 @@ func TestRefreshIsChecked_Slow(t *testing.T) {
 	// A code accepts only what was named with it, and a script accepts nothing.
 	production("insert into orders values (3, 'secret')", "alter table orders add ship_to text")
 	code = mustName(t, n, 1, "public.orders.ship_to", refresh()...)
-	if err := connectTo(t, s.URI("shop")).Exec(t.Context(), "begin; table events").Close(); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, connectTo(t, s.URI("shop")).Exec(t.Context(), "begin; table events").Close())
 	// That reader leaves the partition half detached.
 	queryFails(t, s.URI("shop")+"&lock_timeout=100", "alter table events detach partition events_1 concurrently", "lock timeout")
 	production("create table \"Old\ncopy\" as table orders")

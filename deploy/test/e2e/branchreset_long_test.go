@@ -36,9 +36,7 @@ func TestBranchesAreResetAndRestored(t *testing.T) {
 	restore := func(args ...string) (revert []string) {
 		t.Helper()
 		var v struct{ Revert string }
-		if err := n.JSON(t.Context(), &v, append([]string{"branch", "restore"}, args...)...); err != nil {
-			t.Fatal(err)
-		}
+		noError(t, n.JSON(t.Context(), &v, append([]string{"branch", "restore"}, args...)...))
 		return strings.Fields(v.Revert)[3:]
 	}
 

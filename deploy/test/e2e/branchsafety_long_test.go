@@ -48,9 +48,7 @@ func TestBranchesKeepCommitsThroughGrowthAndDamage(t *testing.T) {
 	t.Parallel()
 	must := func(errs ...error) {
 		t.Helper()
-		if err := errors.Join(errs...); err != nil {
-			t.Fatal(err)
-		}
+		noError(t, errors.Join(errs...))
 	}
 	first := newCluster(t, 1, "--dead-after", "1h")[0]
 	shopPrimary(t, first)
@@ -99,14 +97,10 @@ func TestBranchesSurviveACorruptMark(t *testing.T) {
 	d.stop(syscall.SIGKILL)
 	n.Kill9()
 	marks, _ := filepath.Glob(filepath.Join(n.Data(), "branch-acks", "*"))
-	if err := errors.Join(os.Truncate(marks[0], 5), n.StartAgain(t.Context())); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, errors.Join(os.Truncate(marks[0], 5), n.StartAgain(t.Context())))
 	branchFault(t, n, "delete "+marks[0], true)
 	n.Kill9()
-	if err := errors.Join(os.Remove(marks[0]), n.StartAgain(t.Context())); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, errors.Join(os.Remove(marks[0]), n.StartAgain(t.Context())))
 	d.start()
 	wantOrders(t, uri, "1")
 }
@@ -128,9 +122,7 @@ func TestBranchesSpareASmallNode(t *testing.T) {
 		t.Errorf("the small node has taken %d bytes", taken)
 	}
 	want(t, uri, countOrders, "30000")
-	if err := syscall.Mount("tmpfs", dir, "tmpfs", syscall.MS_REMOUNT, "size=2g"); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, syscall.Mount("tmpfs", dir, "tmpfs", syscall.MS_REMOUNT, "size=2g"))
 	branchFault(t, n, "", false)
 	small.Source("dev").Must(t, "lsn")
 }
@@ -165,14 +157,10 @@ func TestBranchesAreRecoveredOrReported(t *testing.T) {
 
 	archive := filepath.Dir(segmentsBelow(t, dir)[0])
 	objects, err := store.OpenFile(dir)
-	if err := errors.Join(err, syscall.Mount(archive, archive, "", syscall.MS_BIND, "")); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, errors.Join(err, syscall.Mount(archive, archive, "", syscall.MS_BIND, "")))
 	unmount := func() { _ = syscall.Unmount(archive, syscall.MNT_DETACH) }
 	defer unmount()
-	if err := syscall.Mount("", archive, "", syscall.MS_BIND|syscall.MS_REMOUNT|syscall.MS_RDONLY, ""); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, syscall.Mount("", archive, "", syscall.MS_BIND|syscall.MS_REMOUNT|syscall.MS_RDONLY, ""))
 	s.MustSQL(t, "shop", "insert into orders values (3)")
 	caughtUp(t, n, s)
 	n.Must(t, "branch", "create", "dev")

@@ -26,14 +26,10 @@ func withLogin(uri, user, database string) string {
 func loginNotices(t *testing.T, uri string) (notices string) {
 	t.Helper()
 	config, err := pgconn.ParseConfig(uri)
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	config.OnNotice = func(_ *pgconn.PgConn, n *pgconn.Notice) { notices += n.Message }
 	conn, err := pgconn.ConnectConfig(t.Context(), config)
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	conn.Close(t.Context())
 	return notices
 }
@@ -126,9 +122,7 @@ func TestBranchOutlastsARestartOfItsEndpoint_Slow(t *testing.T) {
 		for i, signal := range []syscall.Signal{syscall.SIGTERM, syscall.SIGHUP} {
 			round := i + 1
 			mustQuery(t, dev, fill)
-			if err := connectTo(t, dev).Exec(t.Context(), "begin; insert into own values (0)").Close(); err != nil {
-				t.Fatal(err)
-			}
+			noError(t, connectTo(t, dev).Exec(t.Context(), "begin; insert into own values (0)").Close())
 			d.stop(signal)
 			d.start()
 			if notices := loginNotices(t, dev); notices != "" {

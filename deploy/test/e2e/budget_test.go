@@ -108,9 +108,7 @@ func TestDiskBudget(t *testing.T) {
 	updated := make(chan error, 1)
 	go func() { updated <- updateSlowly(t.Context(), s, n, bytes) }() // while the node reads what it has not got
 	compareDigests(t, n, want)
-	if err := <-updated; err != nil {
-		t.Fatal(err)
-	}
+	noError(t, <-updated)
 	caughtUp(t, n, s)
 	compareStopped(t, n, s)
 	n.Must(t, "check")

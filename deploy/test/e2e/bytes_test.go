@@ -15,19 +15,11 @@ func TestNamesInAnyEncoding_Slow(t *testing.T) {
 	const cafe = "caf\xe9"
 	s := newPrimary(t)
 	space := filepath.Join(t.TempDir(), cafe)
-	if err := s.MakeDir(space); err != nil {
-		t.Fatal(err)
-	}
-	if err := os.Symlink("/srv/elsewhere", filepath.Join(s.DataDir(), cafe)); err != nil {
-		t.Fatal(err)
-	}
-	if err := os.WriteFile(filepath.Join(s.DataDir(), cafe+".conf"), []byte("work_mem = '7MB'\n"), 0o644); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, s.MakeDir(space))
+	noError(t, os.Symlink("/srv/elsewhere", filepath.Join(s.DataDir(), cafe)))
+	noError(t, os.WriteFile(filepath.Join(s.DataDir(), cafe+".conf"), []byte("work_mem = '7MB'\n"), 0o644))
 	conf, err := os.OpenFile(filepath.Join(s.DataDir(), "postgresql.conf"), os.O_APPEND|os.O_WRONLY, 0)
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	if _, err := conf.WriteString("\ninclude '" + cafe + ".conf'\n"); err != nil {
 		t.Fatal(err)
 	}
@@ -48,16 +40,12 @@ func TestNamesInAnyEncoding_Slow(t *testing.T) {
 	refused(t, n, 3, []string{`"caf\xe8"`, "byte by byte"}, "lsn", "--name", "caf\xe8")
 
 	n.Kill9() // what nodes agreed on is read again
-	if err := n.StartAgain(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, n.StartAgain(t.Context()))
 	s.MustSQL(t, "old", "insert into t select 0")
 	caughtUp(t, n, s)
 	dir := filepath.Join(t.TempDir(), cafe)
 	var restored struct{ Dir string }
-	if err := n.JSON(t.Context(), &restored, "restore", dir, "--name", cafe); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, n.JSON(t.Context(), &restored, "restore", dir, "--name", cafe))
 	if !strings.HasSuffix(restored.Dir, `/caf\xe9`) {
 		t.Errorf("the directory is %q", restored.Dir)
 	}

@@ -35,9 +35,7 @@ func TestCatalogRowsUpdatedUnderMultixact(t *testing.T) {
 		}
 	}
 	bin, err := pgtest.Fetch(t.Context(), s.Major())
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	clones := newCloneHome(t, n).Clones.Dir
 	for table, want := range map[string]string{"a": "[a +1 ~0 -0]", "c": "[alter c]"} {
 		var list struct{ Transactions []rowchangeSummary }
@@ -53,9 +51,7 @@ func TestTableOlderThanPgXact_Slow(t *testing.T) {
 	t.Parallel()
 	s, n := newPrimary(t), newNode(t)
 	s.MustSQL(t, "postgres", "create table old ()")
-	if err := workload.Freeze(t.Context(), s, 1_100_000); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, workload.Freeze(t.Context(), s, 1_100_000))
 	want(t, s.URI("postgres"), "select min(f) from pg_ls_dir('pg_xact') f", "0001")
 	attach(t, n, s)
 	s.MustSQL(t, "postgres", "create table new ()")

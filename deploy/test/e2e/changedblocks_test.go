@@ -37,9 +37,7 @@ func blockTables(t *testing.T, s *pgtest.Server) (files []pg.RelFileLocator) {
 func parseUint32(t *testing.T, text string) uint32 {
 	t.Helper()
 	n, err := strconv.ParseUint(text, 10, 32)
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	return uint32(n)
 }
 
@@ -133,9 +131,7 @@ func TestChangedBlocksOfACluster_Slow(t *testing.T) {
 	path := p.primary.MustSQL(t, "postgres", "select pg_relation_filepath('b0')")[0][0]
 	var view chunkView
 	show := func() []string {
-		if err := nodes[0].JSON(t.Context(), &view, "chunk", "show", path); err != nil {
-			t.Fatal(err)
-		}
+		noError(t, nodes[0].JSON(t.Context(), &view, "chunk", "show", path))
 		var names []string
 		for _, r := range view.Replicas {
 			names = append(names, r.Node)
@@ -152,17 +148,11 @@ func TestChangedBlocksOfACluster_Slow(t *testing.T) {
 
 	// What the old primary does after the cut is on the parent branch only.
 	second := updateBlocks(t, p.primary, files, 131)
-	if err := p.standby.WaitReplayed(t.Context(), second.at.String()); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, p.standby.WaitReplayed(t.Context(), second.at.String()))
 	p.standby.MustSQL(t, "postgres", "alter system set primary_conninfo = ''", "select pg_reload_conf()")
-	if err := p.standby.WaitTrue(t.Context(), "select count(*) = 0 from pg_stat_wal_receiver"); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, p.standby.WaitTrue(t.Context(), "select count(*) = 0 from pg_stat_wal_receiver"))
 	waitReadable(t, nodes[0], updateBlocks(t, p.primary, files, 7).at)
-	if err := p.primary.Stop(t.Context(), pgtest.Immediate); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, p.primary.Stop(t.Context(), pgtest.Immediate))
 	p.promote()
 	third := updateBlocks(t, p.primary, files, 173)
 	for _, n := range nodes {
@@ -193,9 +183,7 @@ func TestChangedBlocksAfterRecovery_Slow(t *testing.T) {
 	end := caughtUp(t, b.node, s)
 	backupList(t, b.node, "backup", "now")
 	b.node.Kill9()
-	if err := s.Stop(t.Context(), pgtest.Immediate); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, s.Stop(t.Context(), pgtest.Immediate))
 
 	n := b.recovered(t)
 	c := newClient(t, n)
@@ -229,14 +217,10 @@ func TestPageHistoryShowsTransactions(t *testing.T) {
 	attach(t, n, s)
 	insert := func(end string) uint32 {
 		conn, err := s.Conn(t.Context(), "postgres")
-		if err != nil {
-			t.Fatal(err)
-		}
+		noError(t, err)
 		defer conn.Close(t.Context())
 		results, err := conn.PgConn().Exec(t.Context(), "begin; insert into h values (1) returning xmin; "+end).ReadAll()
-		if err != nil {
-			t.Fatal(err)
-		}
+		noError(t, err)
 		return parseUint32(t, string(results[1].Rows[0][0]))
 	}
 	s.MustSQL(t, "postgres", "create table h (i int)")

@@ -24,9 +24,7 @@ func listedChanges(t *testing.T, n *nodetest.Node, args ...string) (lines []stri
 			}
 		}
 	}
-	if err := n.JSON(t.Context(), &list, append([]string{"changes"}, args...)...); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, n.JSON(t.Context(), &list, append([]string{"changes"}, args...)...))
 	for _, x := range list.Transactions {
 		var parts []string
 		for _, e := range x.Events {
@@ -60,9 +58,7 @@ func testChangesList(t *testing.T, s *pgtest.Server) {
 	n := newNode(t, "--memtable-size", "1MB")
 	attach(t, n, s)
 	session, err := s.Conn(t.Context(), "postgres")
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	defer session.Close(t.Context())
 	var want []string
 	run := func(listed string, statements ...string) {
@@ -95,20 +91,14 @@ func testChangesList(t *testing.T, s *pgtest.Server) {
 	run("", "begin", "update orders set n = 2", "savepoint a", "delete from orders where id > 500", "savepoint b", "delete from orders")
 	s.MustSQL(t, "postgres", "select pg_current_xact_id()") // its commit flushes the WAL
 	caughtUp(t, n, s)
-	if err := n.Stop(); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, n.Stop())
 	run("", "rollback to b", "insert into orders select g from generate_series(2001, 42000) g")
 	s.MustSQL(t, "postgres", "checkpoint")
-	if err := n.StartAgain(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, n.StartAgain(t.Context()))
 	caughtUp(t, n, s)
 	n.Kill9()
 	run("orders +40000 ~1000 -500", "commit")
-	if err := n.StartAgain(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, n.StartAgain(t.Context()))
 
 	run("orders +0 ~0 -40000", "begin", "delete from orders where id > 2000", "prepare transaction 'p'", "checkpoint", "commit prepared 'p'")
 	run("rewrite orders", "vacuum full orders")

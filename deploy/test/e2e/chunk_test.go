@@ -24,9 +24,7 @@ func TestChunkMoves_Slow(t *testing.T) {
 	})
 	show := func() (v chunkView) {
 		t.Helper()
-		if err := nodes[0].JSON(t.Context(), &v, "chunk", "show", paths[0]); err != nil {
-			t.Fatal(err)
-		}
+		noError(t, nodes[0].JSON(t.Context(), &v, "chunk", "show", paths[0]))
 		return v
 	}
 	from := show().Replicas[0].Node
@@ -84,9 +82,7 @@ func TestChunkMoves_Slow(t *testing.T) {
 	refused(t, nodes[0], 1, []string{"to node node2: it does not respond"}, "shard", "move", "0", "node2")
 	refused(t, nodes[0], 1, []string{"to node node2: it does not respond"}, "chunk", "move", paths[0], "node2")
 	refused(t, nodes[0], 1, []string{"require as many nodes"}, "cluster", "set", "replicas", "3")
-	if err := nodes[1].StartAgain(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, nodes[1].StartAgain(t.Context()))
 	waitReadable(t, nodes[1], at)
 	holders(t, nodes, 8, known)
 }

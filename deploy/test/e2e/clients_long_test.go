@@ -33,9 +33,7 @@ func TestThousandClients(t *testing.T) {
 		if bad {
 			end = syscall.SIGKILL
 		}
-		if err := load.Process.Signal(end); err != nil {
-			t.Fatal(err)
-		}
+		noError(t, load.Process.Signal(end))
 		r := <-done
 		if r.err != nil {
 			t.Fatalf("another client's read: %v", r.err)

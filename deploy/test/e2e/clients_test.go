@@ -35,9 +35,7 @@ import (
 func connect(t *testing.T, address string, o ...grpc.DialOption) *grpc.ClientConn {
 	t.Helper()
 	conn, err := grpc.NewClient("passthrough:///"+address, append(o, grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithContextDialer(link.DialLocal))...)
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	t.Cleanup(func() { conn.Close() })
 	return conn
 }
@@ -52,9 +50,7 @@ func TestCommandsThatMakeNoSense(t *testing.T) {
 		return resp.GetRefused(), err
 	}
 	state, err := node.State(t.Context(), &pb.StateRequest{})
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	for _, c := range []struct {
 		command.Command
 		refused string
@@ -66,9 +62,7 @@ func TestCommandsThatMakeNoSense(t *testing.T) {
 		{&command.Detach{Slots: []string{strings.Repeat("x", command.MaxBytes)}}, "allowed"},
 	} {
 		entry, err := command.Encode(c.Command)
-		if err != nil {
-			t.Fatal(err)
-		}
+		noError(t, err)
 		if refused, err := propose(entry); !strings.Contains(refused, c.refused) || (refused == "") != (c.refused == "") || err != nil {
 			t.Errorf("%s: refused %q, %v, want %q", command.Name(c.Command), refused, err, c.refused)
 		}
@@ -80,9 +74,7 @@ func TestCommandsThatMakeNoSense(t *testing.T) {
 	}
 	n.Must(t, "status")
 	n.Kill9()
-	if err := n.StartAgain(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, n.StartAgain(t.Context()))
 	n.Must(t, "status")
 }
 
@@ -185,9 +177,7 @@ func (b *badClients) read(end context.Context, reading *sync.WaitGroup, conn *gr
 func (b badClients) start(t *testing.T) *exec.Cmd {
 	t.Helper()
 	text, err := json.Marshal(b)
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	cmd := exec.Command(os.Args[0])
 	cmd.Env = append(os.Environ(), clientsEnv+"="+string(text))
 	cmd.Stderr = os.Stderr
@@ -195,14 +185,10 @@ func (b badClients) start(t *testing.T) *exec.Cmd {
 		t.Fatal(err)
 	}
 	out, err := cmd.StdoutPipe()
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	ended := make(chan struct{})
 	t.Cleanup(func() { close(ended) })
-	if err := pgtest.StartChild(cmd, syscall.SIGKILL, func() { <-ended }); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, pgtest.StartChild(cmd, syscall.SIGKILL, func() { <-ended }))
 	t.Cleanup(func() { cmd.Process.Kill(); cmd.Wait() })
 	if line, err := bufio.NewReader(out).ReadString('\n'); line != "ready\n" {
 		t.Fatalf("bad clients: %q, %v", line, err)
@@ -214,9 +200,7 @@ func (b badClients) start(t *testing.T) *exec.Cmd {
 func metrics(t *testing.T, address string) map[string]float64 {
 	t.Helper()
 	resp, err := http.Get("http://" + address + "/metrics")
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	defer resp.Body.Close()
 	m := map[string]float64{}
 	for lines := bufio.NewScanner(resp.Body); lines.Scan(); {
@@ -231,14 +215,10 @@ func metrics(t *testing.T, address string) map[string]float64 {
 func peakMemory(t *testing.T, pid int) int {
 	t.Helper()
 	text, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	_, rest, _ := strings.Cut(string(text), "VmHWM:")
 	kb, err := strconv.Atoi(strings.Fields(rest)[0])
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	return kb >> 10
 }
 
@@ -248,9 +228,7 @@ func clientsNode(t *testing.T) (n *nodetest.Node, http string, rel pg.RelFork) {
 	s := newPrimary(t)
 	s.MustSQL(t, "postgres", "create table t as select generate_series(1, 1000) i")
 	port, err := pgtest.HoldPort("127.0.0.1")
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	http = fmt.Sprint("127.0.0.1:", port.Number)
 	n = newNode(t, "--http", http)
 	attach(t, n, s)
@@ -271,9 +249,7 @@ func forkOf(t *testing.T, s *pgtest.Server, table string) pg.RelFork {
 func reads(t *testing.T, n *nodetest.Node, rel pg.RelFork, times int) time.Duration {
 	t.Helper()
 	c, err := pageapi.NewClient([]string{n.Address()})
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	defer c.Close()
 	began := time.Now()
 	for range times {
@@ -327,9 +303,7 @@ func TestBadClients_Slow(t *testing.T) {
 	}
 	wg.Wait()
 	state, err := node.State(t.Context(), &pb.StateRequest{})
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	branch := state.Progress.Branches[0]
 	for range 300 {
 		if _, err := node.FetchWAL(t.Context(), &pb.FetchWALRequest{Branch: branch.Branch, Timeline: 1, From: branch.Stored &^ (1<<24 - 1), Follow: true}); err != nil {

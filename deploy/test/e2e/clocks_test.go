@@ -18,9 +18,7 @@ func TestOneCommitInTheFuture_Slow(t *testing.T) {
 	s := newPrimary(t, map[string]string{"autovacuum": "off"})
 	value := func(sql string) string { return s.MustSQL(t, "postgres", sql)[0][0] }
 	shift := func(offset time.Duration) {
-		if err := s.ShiftClock(t.Context(), offset); err != nil {
-			t.Fatal(err)
-		}
+		noError(t, s.ShiftClock(t.Context(), offset))
 	}
 	before := func(xid string) string { return lsn(t, n, "--xid", xid, "--before").LSN.String() }
 	attach(t, n, s)
@@ -70,16 +68,12 @@ func TestCutoffInTheFuture_Slow(t *testing.T) {
 	s := shopPrimary(t, n)
 	n.Must(t, "backup", "now")
 	garbage, tomorrow := filepath.Join(dir, "layers", "1", "00000001-0123456789abcdef0123456789abcdef-0123456789ab"), time.Now().Add(24*time.Hour)
-	if err := errors.Join(os.WriteFile(garbage, []byte("x"), 0o600), os.Chtimes(garbage, tomorrow, tomorrow)); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, errors.Join(os.WriteFile(garbage, []byte("x"), 0o600), os.Chtimes(garbage, tomorrow, tomorrow)))
 	n.Must(t, "gc")
 	if _, err := os.Stat(garbage); !errors.Is(err, fs.ErrNotExist) {
 		t.Errorf("the misdated garbage was not collected: %v", err)
 	}
-	if err := errors.Join(n.Stop(), n.StartAgain(t.Context())); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, errors.Join(n.Stop(), n.StartAgain(t.Context())))
 	s.MustSQL(t, "shop", "insert into orders values (1)")
 	caughtUp(t, n, s)
 	n.Must(t, "backup", "now")

@@ -26,9 +26,7 @@ type cloneHome struct{ *nodetest.Clones }
 func newCloneHome(t *testing.T, n *nodetest.Node) cloneHome {
 	t.Helper()
 	c, err := nodetest.StartClones(n)
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	t.Cleanup(func() {
 		if err := c.Close(); err != nil {
 			t.Error(err)
@@ -40,18 +38,14 @@ func newCloneHome(t *testing.T, n *nodetest.Node) cloneHome {
 func (h cloneHome) list(t *testing.T) []clone.State {
 	t.Helper()
 	list, err := h.List(t.Context())
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	return list
 }
 
 func (h cloneHome) create(t *testing.T, args ...string) clone.State {
 	t.Helper()
 	s, err := h.Create(t.Context(), args...)
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	return s
 }
 
@@ -59,9 +53,7 @@ func (h cloneHome) create(t *testing.T, args ...string) clone.State {
 func (h cloneHome) processes(t *testing.T, name string) (mount, server int) {
 	t.Helper()
 	mount, server, err := h.Processes(name)
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	return mount, server
 }
 
@@ -79,9 +71,7 @@ func waitLeases(t *testing.T, n *nodetest.Node, leases int) {
 func freePort(t *testing.T) int {
 	t.Helper()
 	p, err := pgtest.HoldPort("127.0.0.1")
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	t.Cleanup(p.Release)
 	return p.Number
 }
@@ -120,9 +110,7 @@ func TestClone(t *testing.T) {
 	comesBack := func(what string, pid int) {
 		t.Helper()
 		_, before := h.processes(t, "a")
-		if err := syscall.Kill(pid, syscall.SIGKILL); err != nil {
-			t.Fatal(err)
-		}
+		noError(t, syscall.Kill(pid, syscall.SIGKILL))
 		eventually(t, "the clone after its "+what+" was killed", func() (bool, string) {
 			_, server := h.processes(t, "a") // first, since the old server may answer once more
 			got, err := pgtest.Query(t.Context(), c.URI, "select count(*) from orders where what = 'changed'")
@@ -135,9 +123,7 @@ func TestClone(t *testing.T) {
 	comesBack("mount", mount)
 
 	_, server = h.processes(t, "a")
-	if err := errors.Join(h.KillSupervisor(), h.Supervise()); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, errors.Join(h.KillSupervisor(), h.Supervise()))
 	eventually(t, "another supervisor finds the clone", func() (bool, string) {
 		list := h.list(t)
 		return len(list) == 1 && list[0].State == clone.Running, fmt.Sprintf("%+v", list)
@@ -166,9 +152,7 @@ func TestClone(t *testing.T) {
 	n.Kill9()
 	want(t, copied.URI, "select count(*) from orders", "1000")
 	want(t, fmt.Sprintf("postgresql://app:secret@127.0.0.1:%d/shop", port), "select count(*) from orders", "1000")
-	if err := n.StartAgain(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, n.StartAgain(t.Context()))
 }
 
 // A clone's triggers, foreign tables and extensions can't touch the source.
@@ -229,9 +213,7 @@ func (h cloneHome) serveSQL(t *testing.T, n *nodetest.Node) (port int) {
 	t.Helper()
 	port = freePort(t)
 	stop, err := h.ServeSQL(fmt.Sprintf("127.0.0.1:%d", port))
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	t.Cleanup(func() {
 		if err := stop(); err != nil {
 			t.Errorf("everpage sql: %v", err)
@@ -286,9 +268,7 @@ func TestAskThePast(t *testing.T) {
 
 	// psql goes from one moment to another, and the session can ask where it is.
 	var at struct{ LSN string }
-	if err := n.JSON(ctx, &at, "lsn", "--xid", xid); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, n.JSON(ctx, &at, "lsn", "--xid", xid))
 	script := fmt.Sprintf(`select count(*) from orders;
 		\c "dbname=shop@xid-%s host=127.0.0.1 port=%d user=app password=changed"
 		select count(*), current_setting('everpage.lsn'), current_setting('everpage.time')::timestamptz = '%s' from orders;
@@ -309,9 +289,7 @@ func TestAskThePast(t *testing.T) {
 
 	// Whoever wrote hears how the server stays, and which one it is.
 	config, err := pgx.ParseConfig(uri("changed", "shop@before_accident"))
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	var hint string
 	config.OnNotice = func(_ *pgconn.PgConn, notice *pgconn.Notice) {
 		hint += notice.Hint
@@ -320,9 +298,7 @@ func TestAskThePast(t *testing.T) {
 		}
 	}
 	told, err := pgx.ConnectConfig(ctx, config)
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	defer told.Close(ctx)
 	_, keep, _ := strings.Cut(hint, "everpage ")
 	if words := strings.Fields(keep); len(words) < 3 {
@@ -337,9 +313,7 @@ func TestAskThePast(t *testing.T) {
 
 	// A statement can be cancelled through the proxy.
 	conn, err := pgx.Connect(ctx, uri("changed", "shop@before_accident"))
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	defer conn.Close(ctx)
 	asked := time.AfterFunc(100*time.Millisecond, func() { _ = conn.PgConn().CancelRequest(ctx) })
 	defer asked.Stop()
@@ -364,9 +338,7 @@ func TestAskThePast(t *testing.T) {
 		t.Errorf("%s, %v", out, err)
 	}
 	copied, err := pgtest.Open(ctx, dir, pgtest.Config{Dir: t.TempDir()})
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	pgtest.CloseWith(t, copied)
 	if got := copied.MustSQL(t, "shop", "select count(*) from orders")[0][0]; got != "1000" {
 		t.Errorf("the base backup has %s rows, want 1000", got)
@@ -378,9 +350,7 @@ func TestAskThePast(t *testing.T) {
 	n.Kill9()
 	address = fmt.Sprint("127.0.0.1:", freePort(t))
 	n.SetArgs("--segment-blocks", "16", "--sql", address, "--clones", h.Dir)
-	if err := n.StartAgain(ctx); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, n.StartAgain(ctx))
 	caughtUp(t, n, s)
 	eventually(t, "serve --sql listens", func() (bool, string) { return new(link.Dialer).Reachable(ctx, address), address })
 	want(t, uri("changed", "shop@before_accident?sslmode=require"), "select count(*) from orders", "1000")
@@ -443,16 +413,12 @@ func TestRescueAndBisect(t *testing.T) {
 		XID           json.Number
 		Before, After string
 	}
-	if err := n.JSON(t.Context(), &found, "bisect", "--clones", h.Dir, "--database", "shop", "--query", "select count(*) from odd", "--from", before); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, n.JSON(t.Context(), &found, "bisect", "--clones", h.Dir, "--database", "shop", "--query", "select count(*) from odd", "--from", before))
 	if found.XID.String() != xid || found.Before != "2" || found.After != "1" {
 		t.Errorf("found %+v, want transaction %s", found, xid)
 	}
 	// A table that was not there yet is an answer, too.
-	if err := n.JSON(t.Context(), &found, "bisect", "--clones", h.Dir, "--database", "shop", "--query", "select count(*) from noise", "--from", before); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, n.JSON(t.Context(), &found, "bisect", "--clones", h.Dir, "--database", "shop", "--query", "select count(*) from noise", "--from", before))
 	if !strings.Contains(found.Before, `"noise" does not exist`) || found.After != "1" {
 		t.Errorf("found %+v, want the commit that made the table", found)
 	}
@@ -466,9 +432,7 @@ func TestRescueAndBisect(t *testing.T) {
 		XID           json.Number
 		Before, After string
 	}
-	if err := n.JSON(t.Context(), &all, "bisect", "--all", "--clones", h.Dir, "--database", "shop", "--query", "select count(*) from odd", "--from", before); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, n.JSON(t.Context(), &all, "bisect", "--all", "--clones", h.Dir, "--database", "shop", "--query", "select count(*) from odd", "--from", before))
 	if len(all) != 2 || all[0].XID.String() != xid || all[0].Before != "1" || all[0].After != "0" || all[1].After != "1" {
 		t.Errorf("found %+v, want transaction %s and the next one", all, xid)
 	}
@@ -510,9 +474,7 @@ func TestCloneHintBits_Slow(t *testing.T) {
 				Dirtied int `json:"Shared Dirtied Blocks"`
 			}
 		}
-		if err := errors.Join(err, json.Unmarshal([]byte(text), &plans)); err != nil {
-			t.Fatal(err)
-		}
+		noError(t, errors.Join(err, json.Unmarshal([]byte(text), &plans)))
 		if dirtied := plans[0].Plan.Dirtied; (dirtied == 0) != hints {
 			t.Errorf("%s hint bits a scan has dirtied %d pages", name, dirtied)
 		}

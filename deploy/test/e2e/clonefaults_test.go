@@ -15,8 +15,6 @@ func TestCloneLosesNothing(t *testing.T) {
 	res, err := clonetest.Run(t.Context(), clonetest.Options{
 		Binary: everpage, Major: pgtest.DefaultMajor, Dir: filepath.Join(t.TempDir(), "run"), Seed: randtest.Seed(t), Faults: 3, Note: t.Logf,
 	})
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	t.Logf("%+v", *res)
 }

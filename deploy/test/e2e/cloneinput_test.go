@@ -30,13 +30,9 @@ func TestClonesThatCannotBe_Slow(t *testing.T) {
 	s := shopPrimary(t, n)
 	h := newCloneHome(t, n)
 	other, err := pgtest.Fetch(t.Context(), 16)
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	l, err := net.Listen("tcp4", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	defer l.Close()
 	taken := l.Addr().(*net.TCPAddr).Port
 	for _, c := range []struct {
@@ -91,9 +87,7 @@ func TestCloneIsRemovedWithoutANode_Slow(t *testing.T) {
 	if left := naming(filepath.Join(h.Dir, "a") + "/"); len(left) > 0 {
 		t.Errorf("processes of the clone are left: %q", left)
 	}
-	if err := n.StartAgain(t.Context()); err != nil { // which ends the wait, if the removal has not
-		t.Fatal(err)
-	}
+	noError(t, n.StartAgain(t.Context())) // which ends the wait, if the removal has not
 	if got := <-result; got.err == nil {
 		t.Errorf("the statement of a removed clone counts %d rows", got.rows)
 	}
@@ -102,9 +96,7 @@ func TestCloneIsRemovedWithoutANode_Slow(t *testing.T) {
 // waitsForTheNode checks that a statement waits while the node is away, and then answers.
 func waitsForTheNode(t *testing.T, n *nodetest.Node, c clone.State) {
 	result := countWithoutNode(t, n, c)
-	if err := n.StartAgain(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, n.StartAgain(t.Context()))
 	if got := <-result; got.err != nil || got.rows != 1000 {
 		t.Errorf("the statement that waited counts %d rows; error: %v", got.rows, got.err)
 	}
@@ -120,14 +112,10 @@ func countWithoutNode(t *testing.T, n *nodetest.Node, c clone.State) <-chan dela
 	ctx, cancel := context.WithTimeout(t.Context(), 2*patience)
 	t.Cleanup(cancel)
 	watcher, err := pgx.Connect(ctx, c.URI)
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	defer watcher.Close(ctx)
 	reader, err := pgx.Connect(ctx, c.URI)
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	query := fmt.Sprintf("select coalesce(wait_event, '') from pg_stat_activity where pid = %d", reader.PgConn().PID())
 	waiting := func() (bool, string) {
 		var event string
@@ -149,15 +137,11 @@ func countWithoutNode(t *testing.T, n *nodetest.Node, c clone.State) <-chan dela
 
 // outlivesItsLease lets the lease of a clone run out, and history move on. Statements then fail, even if they may wait without limit.
 func outlivesItsLease(t *testing.T, n *nodetest.Node, s *pgtest.Server, h cloneHome, c clone.State) {
-	if err := h.KillSupervisor(); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, h.KillSupervisor())
 	s.MustSQL(t, "shop", "update two set what = what || 'y'")
 	caughtUp(t, n, s)
 	// History moves on only as far as versions are on disk. A node writes them when it stops.
-	if err := errors.Join(n.Stop(), n.StartAgain(t.Context())); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, errors.Join(n.Stop(), n.StartAgain(t.Context())))
 	waitState(t, n, "streaming", "")
 	n.Must(t, "retention", "set", "16kB")
 	waitLeases(t, n, 0)
@@ -172,9 +156,7 @@ func outlivesItsLease(t *testing.T, n *nodetest.Node, s *pgtest.Server, h cloneH
 	if e, ok := errors.AsType[*pgconn.PgError](err); !ok || e.Code != "58030" {
 		t.Errorf("a clone whose pages are gone answers %q, want an I/O error; error: %v", got, err)
 	}
-	if err := h.Supervise(); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, h.Supervise())
 	eventually(t, "clone list tells of the lease", func() (bool, string) {
 		list := h.list(t)
 		return len(list) == 1 && list[0].State == "lost" && strings.Contains(list[0].Problem, "its lease expired"), fmt.Sprintf("%+v", list)
@@ -192,18 +174,12 @@ func TestCloneOfAnOrdinaryUser(t *testing.T) {
 	n := newNode(t)
 	s := shopPrimary(t, n)
 	info, err := os.Stat(s.DataDir())
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	user := info.Sys().(*syscall.Stat_t) // of the servers: one that is not root
 	dir, err := os.MkdirTemp("/tmp", "evu")
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	t.Cleanup(func() { _ = os.RemoveAll(dir) })
-	if err := os.Chown(dir, int(user.Uid), int(user.Gid)); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, os.Chown(dir, int(user.Uid), int(user.Gid)))
 	as := func(args ...string) *exec.Cmd {
 		cmd := exec.Command(everpage, append(args, "--clones", filepath.Join(dir, "clones"))...)
 		cmd.Env = append(os.Environ(), "HOME="+dir, "EVERPAGE_SERVER="+n.Address(), fmt.Sprint("EVERPAGE_ALLOW_NODE_ACCOUNT=", os.Geteuid() != 0))
@@ -216,9 +192,7 @@ func TestCloneOfAnOrdinaryUser(t *testing.T) {
 	supervise := func(env ...string) (stop func()) {
 		supervisor := as("clone", "supervise")
 		supervisor.Env = append(supervisor.Env, env...)
-		if err := supervisor.Start(); err != nil {
-			t.Fatal(err)
-		}
+		noError(t, supervisor.Start())
 		stop = sync.OnceFunc(func() {
 			_ = supervisor.Process.Signal(syscall.SIGTERM)
 			_ = supervisor.Wait()
@@ -248,9 +222,7 @@ func TestCloneOfAnOrdinaryUser(t *testing.T) {
 
 	run("clone", "create", "a", "--allow-network", "--name", "before_accident")
 	c, err := clone.Home(filepath.Join(dir, "clones")).Get("a")
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	uri := clone.Home(filepath.Join(dir, "clones")).URI(c, "shop")
 	want(t, uri, "select count(*) from orders", "1000")
 	want(t, uri, "delete from orders where id <= 10", "")

@@ -33,9 +33,7 @@ func TestClonesOutliveNodesAndRecoveries_Slow(t *testing.T) {
 	ctx := t.Context()
 	must := func(err error) {
 		t.Helper()
-		if err != nil {
-			t.Fatal(err)
-		}
+		noError(t, err)
 	}
 	objects, saved := filepath.Join(t.TempDir(), "objects"), filepath.Join(t.TempDir(), "saved")
 	must(os.Mkdir(objects, 0o700))

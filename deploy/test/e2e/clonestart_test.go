@@ -44,9 +44,7 @@ func TestCloneIsInterrupted_Slow(t *testing.T) {
 
 	for _, file := range []string{"socket", "data/.everpage/origin.json", "data/.everpage/relations", "clone.json", "processes.json"} {
 		create := exec.Command(everpage, "clone", "create", "a", "--clones", h.Dir, "--server", n.Address())
-		if err := create.Start(); err != nil {
-			t.Fatal(err)
-		}
+		noError(t, create.Start())
 		for began := time.Now(); syscall.Access(filepath.Join(dir, file), 0) != nil; runtime.Gosched() { // each step takes a few milliseconds
 			if time.Since(began) > patience {
 				t.Fatalf("clone create wrote no %s", file)
@@ -59,9 +57,7 @@ func TestCloneIsInterrupted_Slow(t *testing.T) {
 
 	// The maker dies just before its last step, and nobody removes the clone.
 	h.create(t, "a")
-	if err := errors.Join(h.KillSupervisor(), os.Remove(filepath.Join(dir, "clone.json")), h.Supervise()); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, errors.Join(h.KillSupervisor(), os.Remove(filepath.Join(dir, "clone.json")), h.Supervise()))
 	running(0)
 	n.Must(t, "clone", "rm", "a", "--clones", h.Dir)
 
@@ -79,9 +75,7 @@ func TestCloneIsInterrupted_Slow(t *testing.T) {
 	if _, err := client.Map(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	if err := n.Signal(syscall.SIGSTOP); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, n.Signal(syscall.SIGSTOP))
 	defer func() { _ = n.Signal(syscall.SIGCONT) }()
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
@@ -99,17 +93,13 @@ func TestCloneIsInterrupted_Slow(t *testing.T) {
 
 	go create(t.Context())
 	begun()
-	if err := errors.Join(n.Signal(syscall.SIGCONT), <-done); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, errors.Join(n.Signal(syscall.SIGCONT), <-done))
 	uri := h.list(t)[0].URI
 	want(t, uri, "select count(*) from orders", "0")
 
 	// A power loss may leave postmaster.pid without its content.
 	n.Must(t, "clone", "stop", "a", "--clones", h.Dir)
-	if err := os.WriteFile(filepath.Join(dir, "data", "postmaster.pid"), make([]byte, 80), 0o644); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, os.WriteFile(filepath.Join(dir, "data", "postmaster.pid"), make([]byte, 80), 0o644))
 	n.Must(t, "clone", "start", "a", "--clones", h.Dir)
 	want(t, uri, "select count(*) from orders", "0")
 }
@@ -134,9 +124,7 @@ func TestMountDuringThePostmastersSweep_Slow(t *testing.T) {
 	data, point := t.TempDir(), t.TempDir()
 	must := func(err error) {
 		t.Helper()
-		if err != nil {
-			t.Fatal(err)
-		}
+		noError(t, err)
 	}
 	must(overlay.Create(t.Context(), tree, from, data, nil))
 	process := exec.Command(everpage, "mount", "--overlay", data, "--at", point)

@@ -29,9 +29,7 @@ func joinNode(t *testing.T, name string, to *nodetest.Node, args ...string) *nod
 func nodeList(t *testing.T, n *nodetest.Node) []nodetest.Member {
 	t.Helper()
 	list, err := n.Members(t.Context())
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	return list
 }
 
@@ -108,9 +106,7 @@ func TestThreeNodesShareTheWork(t *testing.T) {
 	at = caughtUp(t, nodes[1], s)
 	caughtUp(t, nodes[2], s)
 	same(t, nodes[1:], paths, at.String())
-	if err := nodes[0].StartAgain(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, nodes[0].StartAgain(t.Context()))
 	at = caughtUp(t, nodes[0], s)
 	settled(t, nodes[0], map[string]int{"node1": 8, "node2": 8, "node3": 8})
 	same(t, nodes, paths, at.String())

@@ -81,9 +81,7 @@ func (u *tour) nodeArgs(more ...string) []string {
 
 func (u *tour) check(err error) {
 	u.t.Helper()
-	if err != nil {
-		u.t.Fatal(err)
-	}
+	noError(u.t, err)
 }
 
 func (u *tour) sql(sql string) [][]string { return u.primary.MustSQL(u.t, "postgres", sql) }

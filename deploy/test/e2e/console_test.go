@@ -19,14 +19,10 @@ func consoleViews(t *testing.T, n *nodetest.Node) func(name string) (code int, b
 	if err == nil {
 		err = cmd.Start()
 	}
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	t.Cleanup(func() { _ = cmd.Wait() }) // it was killed
 	var printed struct{ Link string }
-	if err := json.NewDecoder(out).Decode(&printed); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, json.NewDecoder(out).Decode(&printed))
 	origin, token, _ := strings.Cut(printed.Link, "/#token=")
 	var session struct{ Token string }
 	client := &http.Client{Timeout: patience}
@@ -35,22 +31,16 @@ func consoleViews(t *testing.T, n *nodetest.Node) func(name string) (code int, b
 		req.Header.Set("Origin", origin)
 		req.Header.Set("X-Everpage-Token", session.Token)
 		resp, err := client.Do(req)
-		if err != nil {
-			t.Fatal(err)
-		}
+		noError(t, err)
 		defer resp.Body.Close()
 		b, err := io.ReadAll(resp.Body)
-		if err != nil {
-			t.Fatal(err)
-		}
+		noError(t, err)
 		return resp.StatusCode, string(b)
 	}
 	code, body := do(http.MethodPost, "/session", token)
 	if code != http.StatusOK {
 		t.Fatalf("session: %d, %s", code, body)
 	}
-	if err := json.Unmarshal([]byte(body), &session); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, json.Unmarshal([]byte(body), &session))
 	return func(name string) (int, string) { return do(http.MethodGet, "/view/"+name, "") }
 }

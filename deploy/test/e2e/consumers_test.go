@@ -48,9 +48,7 @@ func openDirectory(t *testing.T, dir string, port int, settings map[string]strin
 func mustOpenDirectory(t *testing.T, dir string, port int, settings map[string]string) *pgtest.Server {
 	t.Helper()
 	s, err := openDirectory(t, dir, port, settings)
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	return s
 }
 
@@ -58,13 +56,9 @@ func mustOpenDirectory(t *testing.T, dir string, port int, settings map[string]s
 func sharedDirectory(t *testing.T) string {
 	t.Helper()
 	dir, err := os.MkdirTemp("", "everpage-wal-")
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	t.Cleanup(func() { os.RemoveAll(dir) })
-	if err := os.Chmod(dir, 0o777); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, os.Chmod(dir, 0o777))
 	return dir
 }
 
@@ -124,9 +118,7 @@ func recoverBackup(t *testing.T, base string, settings map[string]string) (strin
 	if out, err := exec.Command("cp", "-a", base, dir).CombinedOutput(); err != nil {
 		t.Fatalf("%s: %v", out, err)
 	}
-	if err := os.WriteFile(filepath.Join(dir, "recovery.signal"), nil, 0o600); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, os.WriteFile(filepath.Join(dir, "recovery.signal"), nil, 0o600))
 	// Without hot standby it accepts connections only once it has opened.
 	s, err := openDirectory(t, dir, 0, pgtest.Merge(map[string]string{"archive_mode": "off", "synchronous_standby_names": "", "hot_standby": "off"}, settings))
 	if err != nil {

@@ -19,36 +19,26 @@ func TestSnapshotsByTemplateAndADroppedTablespace_Slow(t *testing.T) {
 	n := newNode(t)
 	attach(t, n, s)
 	location := filepath.Join(t.TempDir(), "space")
-	if err := s.MakeDir(location); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, s.MakeDir(location))
 	s.MustSQL(t, "postgres", "create database db strategy file_copy", fmt.Sprintf("create tablespace space location '%s'", location))
 	s.MustSQL(t, "db", "create table kept as select g from generate_series(1, 1000) g")
-	if err := s.WaitTrue(ctx, "select not exists (select from pg_stat_activity where datname = 'db')"); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, s.WaitTrue(ctx, "select not exists (select from pg_stat_activity where datname = 'db')"))
 	for range 17 {
 		s.MustSQL(t, "postgres", "create database snap template db strategy file_copy", "drop database db", "create database db template snap strategy file_copy",
 			"drop database snap")
 	}
 
 	c, err := s.Conn(ctx, "postgres")
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	for _, sql := range []string{"begin", "create table lost tablespace space as select g from generate_series(1, 1000) g"} {
 		if _, err := c.Exec(ctx, sql); err != nil {
 			t.Fatal(err)
 		}
 	}
 	s.MustSQL(t, "postgres", "checkpoint")
-	if err := s.Stop(ctx, pgtest.Immediate); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, s.Stop(ctx, pgtest.Immediate))
 	c.Close(ctx)
-	if err := s.StartAgain(ctx); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, s.StartAgain(ctx))
 	before := caughtUp(t, n, s)
 	if _, err := s.SQL(ctx, "postgres", "drop tablespace space"); err == nil {
 		t.Fatal("the crash left no file in the tablespace")

@@ -32,16 +32,12 @@ func dashboard(t *testing.T, isSelected func(query string) bool, addresses ...st
 	dir, address := t.TempDir(), fmt.Sprintf("127.0.0.1:%d", freePort(t))
 	targets := "'" + strings.Join(addresses, "', '") + "'"
 	config := fmt.Sprintf("global: {scrape_interval: 1s}\nscrape_configs: [{job_name: everpage, static_configs: [{targets: [%s]}]}]\n", targets)
-	if err := os.WriteFile(filepath.Join(dir, "prometheus.yml"), []byte(config), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, os.WriteFile(filepath.Join(dir, "prometheus.yml"), []byte(config), 0o600))
 	server := exec.Command(filepath.Join(strings.TrimSpace(string(out)), "prometheus"), "--config.file", filepath.Join(dir, "prometheus.yml"),
 		"--storage.tsdb.path", filepath.Join(dir, "data"), "--web.listen-address", address)
 	server.Stdout, server.Stderr = log, log
 	ended := make(chan error, 1)
-	if err := pgtest.StartChild(server, syscall.SIGKILL, func() { ended <- server.Wait() }); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, pgtest.StartChild(server, syscall.SIGKILL, func() { ended <- server.Wait() }))
 	defer func() {
 		_ = server.Process.Kill()
 		t.Logf("Prometheus ended: %v", <-ended)
@@ -50,18 +46,14 @@ func dashboard(t *testing.T, isSelected func(query string) bool, addresses ...st
 		}
 	}()
 	b, err := os.ReadFile("../../grafana/everpage.json")
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	var board struct {
 		Panels []struct {
 			Title   string
 			Targets []struct{ Expr string }
 		}
 	}
-	if err := json.Unmarshal(b, &board); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, json.Unmarshal(b, &board))
 	for _, p := range board.Panels {
 		for _, target := range p.Targets {
 			if !isSelected(target.Expr) {

@@ -67,14 +67,10 @@ func (d *diffScene) args(table string, more ...string) []string {
 func diffContents(t *testing.T, uri, table string) map[string]int {
 	t.Helper()
 	config, err := pgconn.ParseConfig(uri)
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	config.Database, config.RuntimeParams["timezone"] = "postgres", "UTC"
 	conn, err := pgconn.ConnectConfig(t.Context(), config)
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	defer conn.Close(t.Context())
 	result := conn.ExecParams(t.Context(), "select * from "+table, nil, nil, nil, nil).Read()
 	if result.Err != nil && !strings.Contains(result.Err.Error(), "42P01") {
@@ -95,9 +91,7 @@ func diffContents(t *testing.T, uri, table string) map[string]int {
 
 func (d *diffScene) run(t *testing.T, table, summary string) (r diffResult) {
 	t.Helper()
-	if err := d.node.JSON(t.Context(), &r, d.args(table)...); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, d.node.JSON(t.Context(), &r, d.args(table)...))
 	if r.summary() != summary {
 		t.Errorf("%s: %s, want %s", table, r.summary(), summary)
 	}
@@ -136,9 +130,7 @@ func (d *diffScene) check(t *testing.T, table, summary string) diffResult {
 func diffBegin(t *testing.T, s *pgtest.Server, sql string) (end func(sql string)) {
 	t.Helper()
 	conn, err := s.Conn(t.Context(), "postgres")
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	exec := func(sql string) {
 		if _, err := conn.Exec(t.Context(), sql); err != nil {
 			t.Fatal(err)
@@ -280,9 +272,7 @@ func TestDiffAcrossFailover_Slow(t *testing.T) {
 	p.primary.MustSQL(t, "postgres", "do $$ begin for i in 1..200 loop insert into log values (i); commit; end loop; end $$")
 	lost := p.primary.MustSQL(t, "postgres", "select xmin from log where i = 200")[0][0]
 	waitReadable(t, n, flushed(t, p.primary))
-	if err := p.primary.Stop(t.Context(), pgtest.Fast); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, p.primary.Stop(t.Context(), pgtest.Fast))
 	p.promote()
 	onBranch(t, n, 2, 2)
 	p.primary.MustSQL(t, "postgres", "delete from orders where id = 500")
@@ -296,9 +286,7 @@ func TestDiffAcrossFailover_Slow(t *testing.T) {
 	// That of the subtransaction names the lost transaction with its xid.
 	for xid, want := range map[string]string{sub: "lineage 2: +2 ~0 -0, 1 notes", lost: "lineage 1: +1 ~0 -0, 2 notes"} {
 		var r diffResult
-		if err := n.JSON(t.Context(), &r, append([]string{"changes", "--xid", xid}, d.flags[4:]...)...); err != nil {
-			t.Fatal(err)
-		}
+		noError(t, n.JSON(t.Context(), &r, append([]string{"changes", "--xid", xid}, d.flags[4:]...)...))
 		if got := fmt.Sprintf("lineage %d: %s, %d notes", r.Branch, r.summary(), len(r.Notes)); got != want {
 			t.Errorf("transaction %s: got %s, want %s\n%q", xid, got, want, r.Notes)
 		}

@@ -39,15 +39,11 @@ func awkwardPrimary(t *testing.T, major int, outside bool) *pgtest.Server {
 			"archive_cleanup_command": "true", "primary_slot_name": "former", "shared_preload_libraries": "pg_stat_statements,pg_prewarm,dblink",
 			"quote_all_identifiers": "on", "checkpoint_timeout": "7min", "log_min_duration_statement": "9s",
 		})})
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	pgtest.CloseWith(t, s)
 	data := s.DataDir()
 	for _, dir := range []string{etc, data + "/conf.d"} {
-		if err := s.MakeDir(dir); err != nil {
-			t.Fatal(err)
-		}
+		noError(t, s.MakeDir(dir))
 	}
 	for path, content := range map[string]string{
 		data + "/conf.d/memory.conf": "work_mem = '33MB'\n",
@@ -55,22 +51,16 @@ func awkwardPrimary(t *testing.T, major int, outside bool) *pgtest.Server {
 		data + "/local.include":      "extra_float_digits = 2\n",
 		etc + "/app.conf":            "app.tenant = 'it''s\\nacme'\napp.hidden = 'server'\nintervalstyle = 'iso_8601'\ngin_fuzzy_search_limit = 7\n",
 	} {
-		if err := os.WriteFile(path, []byte(content), 0o644); err != nil {
-			t.Fatal(err)
-		}
+		noError(t, os.WriteFile(path, []byte(content), 0o644))
 	}
 	appendTo(t, data+"/postgresql.conf", fmt.Sprintf("include_dir '%[1]s/conf.d'\ninclude '%[1]s/planner.conf'\ninclude '%[1]s/local.include'\ninclude '%[2]s/app.conf'\n", data, etc))
 	for _, name := range []string{"postgresql.conf", "pg_hba.conf"} {
 		if !outside {
 			break
 		}
-		if err := os.Rename(filepath.Join(data, name), filepath.Join(etc, name)); err != nil {
-			t.Fatal(err)
-		}
+		noError(t, os.Rename(filepath.Join(data, name), filepath.Join(etc, name)))
 	}
-	if err := s.StartAgain(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, s.StartAgain(t.Context()))
 	// The sessions of the node do not see the server's values of these.
 	s.MustSQL(t, "postgres", "alter database postgres set app.hidden = 'database'", "alter database postgres set intervalstyle = 'sql_standard'",
 		"create database shop", "alter role postgres password 'secret'")
@@ -82,9 +72,7 @@ func awkwardPrimary(t *testing.T, major int, outside bool) *pgtest.Server {
 func settingsAt(t *testing.T, uri string, all bool) map[string]string {
 	t.Helper()
 	conn, err := pgx.Connect(t.Context(), uri)
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	defer conn.Close(t.Context())
 	rows, _ := conn.Query(t.Context(), `select lower(name), setting from pg_settings where $1 or source <> 'command line'
 		union all select name, coalesce(current_setting(name, true), 'unset') from unnest('{app.tenant,app.hidden,app.argument,app.late}'::text[]) name`, all)
@@ -123,9 +111,7 @@ func compareSettings(t *testing.T, source, copied map[string]string, printed str
 func openCopy(t *testing.T, major int, dir string) *pgtest.Server {
 	t.Helper()
 	s, err := pgtest.Open(t.Context(), dir, pgtest.Config{Major: major, Dir: dir + ".server"})
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	pgtest.CloseWith(t, s)
 	return s
 }
@@ -146,17 +132,13 @@ func checkDifferences(t *testing.T, major int, outside bool) {
 	t.Parallel()
 	s := awkwardPrimary(t, major, outside)
 	bin, err := pgtest.Fetch(t.Context(), major)
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	n := newNode(t)
 	attach(t, n, s)
 	// No commit lies between the change and the restore point, and no checkpoint between the change and the standbys.
 	s.MustSQL(t, "postgres", "checkpoint", "select txid_current()", "alter system set work_mem = '34MB'", "set app.late = ''", "alter system set app.late = 'x'")
 	s.MustSQL(t, "postgres", "select pg_reload_conf()")
-	if err := s.WaitTrue(t.Context(), "select current_setting('work_mem') = '34MB'"); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, s.WaitTrue(t.Context(), "select current_setting('work_mem') = '34MB'"))
 	s.MustSQL(t, "postgres", "select pg_create_restore_point('good')")
 	caughtUp(t, n, s)
 	source := settingsAt(t, s.URI("shop"), true)
@@ -213,9 +195,7 @@ func checkDifferences(t *testing.T, major int, outside bool) {
 		t.Run("pg_basebackup", func(t *testing.T) {
 			from := fmt.Sprintf("host=127.0.0.1 port=%d user=postgres password=secret", h.serveSQL(t, n))
 			clients, err := pgtest.Fetch(t.Context(), pgtest.DefaultMajor)
-			if err != nil {
-				t.Fatal(err)
-			}
+			noError(t, err)
 			for _, args := range [][]string{{"-d", from + " options='-c everpage.at=good'"}, {"-d", from, "-R"}} {
 				dir := filepath.Join(t.TempDir(), "copy")
 				printed, err := exec.CommandContext(t.Context(), clients+"/pg_basebackup", append(args, "-D", dir, "--no-sync")...).CombinedOutput()
@@ -251,9 +231,7 @@ func TestCopiesLeaveThePublisherAlone_Slow(t *testing.T) {
 func checkPublisherLeftAlone(t *testing.T, major int) {
 	s := pgtest.New(t, pgtest.Config{Major: major, Settings: primarySettings(map[string]string{"wal_level": "logical"})})
 	bin, err := pgtest.Fetch(t.Context(), major)
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	s.MustSQL(t, "postgres", "create database shop", "create publication p for all tables", "select pg_create_logical_replication_slot('s', 'pgoutput')")
 	s.MustSQL(t, "shop", fmt.Sprintf("create subscription s connection '%s' publication p with (create_slot = false, enabled = false)", s.URI("postgres")))
 	n := newNode(t)
@@ -279,9 +257,7 @@ func checkPublisherLeftAlone(t *testing.T, major int) {
 
 	// The printed command tells the copy that it may.
 	c.MustSQL(t, "postgres", regexp.MustCompile(`ALTER SYSTEM \w+ dynamic_library_path.*`).FindString(restored))
-	if err := c.Restart(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, c.Restart(t.Context()))
 	c.MustSQL(t, "shop", "drop subscription s")
 	want(t, s.URI("postgres"), slots, "0")
 }
@@ -294,15 +270,11 @@ func TestCopiesFollowPgChecksums_Slow(t *testing.T) {
 	attach(t, n, s)
 	s.MustSQL(t, "postgres", "create table t as select generate_series(1, 5000) i")
 	for _, step := range []string{"enable", "disable"} {
-		if err := s.Stop(t.Context(), pgtest.Fast); err != nil {
-			t.Fatal(err)
-		}
+		noError(t, s.Stop(t.Context(), pgtest.Fast))
 		if _, err := s.Client(t.Context(), "pg_checksums", "--"+step, "--no-sync", "-D", s.DataDir()); err != nil {
 			t.Fatal(err)
 		}
-		if err := s.StartAgain(t.Context()); err != nil {
-			t.Fatal(err)
-		}
+		noError(t, s.StartAgain(t.Context()))
 		s.MustSQL(t, "postgres", "update t set i = i + 1 where i % 7 = 0", "select pg_create_restore_point('"+step+"')")
 		caughtUp(t, n, s)
 		waitState(t, n, "streaming", "")
@@ -325,9 +297,7 @@ func TestCopiesWithoutALocale_Slow(t *testing.T) {
 func checkWithoutALocale(t *testing.T, major int) {
 	s := pgtest.New(t, pgtest.Config{Major: major, Settings: primarySettings()})
 	bin, err := pgtest.Fetch(t.Context(), major)
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	s.MustSQL(t, "postgres", "create database archive", "create database shop")
 	for _, database := range []string{"archive", "shop"} {
 		s.MustSQL(t, database, "create table t (name text primary key)", "insert into t values ('a')")

@@ -24,9 +24,7 @@ func smallDisk(t *testing.T, dir string, bytes int) {
 	if os.Geteuid() != 0 {
 		t.Skip("mounting a small file system takes root")
 	}
-	if err := os.MkdirAll(dir, 0o755); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, os.MkdirAll(dir, 0o755))
 	if err := syscall.Mount("tmpfs", dir, "tmpfs", 0, fmt.Sprintf("size=%d", bytes)); err != nil {
 		t.Fatalf("mount a tmpfs at %s: %v", dir, err)
 	}
@@ -42,15 +40,11 @@ func fill(t *testing.T, dir string, leave int64) (free func()) {
 	t.Helper()
 	path := filepath.Join(dir, "hog")
 	f, err := os.Create(path)
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	defer f.Close()
 	eventually(t, "the disk is full", func() (bool, string) { // others write to it meanwhile
 		var fs syscall.Statfs_t
-		if err := syscall.Statfs(dir, &fs); err != nil {
-			t.Fatal(err)
-		}
+		noError(t, syscall.Statfs(dir, &fs))
 		n := int64(fs.Bavail)*fs.Bsize - leave
 		if n <= 0 {
 			return true, ""
@@ -59,9 +53,7 @@ func fill(t *testing.T, dir string, leave int64) (free func()) {
 		return err == nil, fmt.Sprint(err)
 	})
 	return func() {
-		if err := os.Remove(path); err != nil {
-			t.Fatal(err)
-		}
+		noError(t, os.Remove(path))
 	}
 }
 
@@ -69,9 +61,7 @@ func fill(t *testing.T, dir string, leave int64) (free func()) {
 func stopsSoon(t *testing.T, s *pgtest.Server) {
 	t.Helper()
 	began := time.Now()
-	if err := s.Stop(t.Context(), pgtest.Fast); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, s.Stop(t.Context(), pgtest.Fast))
 	took := time.Since(began)
 	t.Logf("the primary stopped in %s", took)
 	if took > 20*time.Second {
@@ -104,14 +94,10 @@ func TestFullDiskOfTheSpool_Slow(t *testing.T) {
 
 	// Killed and started again on the full disk it still serves, and still loses nothing.
 	n.Kill9()
-	if err := n.StartAgain(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, n.StartAgain(t.Context()))
 	n.Must(t, "page", "get", rel, "0", "--lsn", at.String())
 	free()
-	if err := s.StartAgain(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, s.StartAgain(t.Context()))
 	s.MustSQL(t, "postgres", "delete from t where i % 2 = 0")
 	caughtUp(t, n, s)
 	if f := waitState(t, n, "streaming", ""); f.Consistent != first || len(f.Warnings) > 0 {
@@ -153,9 +139,7 @@ func TestFullDiskOfTheStore_Slow(t *testing.T) {
 	n.Must(t, "page", "get", rel, "0", "--lsn", at.String())
 	stopsSoon(t, s)
 	free()
-	if err := s.StartAgain(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, s.StartAgain(t.Context()))
 	caughtUp(t, n, s)
 	waitFollow(t, n, "streaming without a warning", func(f nodetest.Follow) bool {
 		return f.State == "streaming" && len(f.Warnings) == 0 && f.Consistent == first
@@ -168,9 +152,7 @@ func TestFullDiskOfTheStore_Slow(t *testing.T) {
 func flip(t *testing.T, path string, offset int64, bit uint8) {
 	t.Helper()
 	f, err := os.OpenFile(path, os.O_RDWR, 0)
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	defer f.Close()
 	var b [1]byte
 	if _, err := f.ReadAt(b[:], offset); err != nil {
@@ -202,24 +184,18 @@ func TestFlippedBitsInTheSpool_Slow(t *testing.T) {
 	const segment = 16 << 20
 	offset := int64(damaged)%segment - 5000
 	flip(t, path, offset, 3)
-	if err := n.StartAgain(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, n.StartAgain(t.Context()))
 	waitState(t, n, "stopped", "spool")
 	refused(t, n, 5, []string{"is not readable yet"}, "page", "get", rel, "0", "--lsn", at.String(), "--timeout", "3s")
 	n.Kill9()
 	flip(t, path, offset, 3)
-	if err := n.StartAgain(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, n.StartAgain(t.Context()))
 	waitReadable(t, n, at)
 
 	// In the last segment it can't be told from a write that a crash tore: it is cut off there and received again.
 	n.Kill9()
 	flip(t, filepath.Join(n.Data(), "spool", segments[len(segments)-1]), int64(at)%segment-3000, 5)
-	if err := n.StartAgain(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, n.StartAgain(t.Context()))
 	compareStopped(t, n, s)
 }
 
@@ -233,13 +209,9 @@ func TestFlippedBitsInTheStore(t *testing.T) {
 	s.MustSQL(t, "postgres", "create table t as select i, md5(i::text) v from generate_series(1, 5000) i", "update t set v = md5(v) where i % 3 = 0")
 	path := s.MustSQL(t, "postgres", "select pg_relation_filepath('t')")[0][0]
 	at := caughtUp(t, n, s)
-	if err := s.Stop(t.Context(), pgtest.Fast); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, s.Stop(t.Context(), pgtest.Fast))
 	rel, err := pg.ParseRel(path)
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	read := func() (pages [][]byte, failed int) {
 		t.Helper()
 		c := newClient(t, n)
@@ -261,9 +233,7 @@ func TestFlippedBitsInTheStore(t *testing.T) {
 	if failed > 0 {
 		t.Fatalf("%d pages can't be read before any damage", failed)
 	}
-	if err := n.Stop(); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, n.Stop())
 	tables, err := filepath.Glob(filepath.Join(n.Data(), "store", "pebble", "*.sst"))
 	if err != nil || len(tables) == 0 {
 		t.Fatalf("tables %v, error %v", tables, err)
@@ -294,9 +264,7 @@ func TestFlippedBitsInTheStore(t *testing.T) {
 func damage(t *testing.T, random *rand.Rand, table string) {
 	t.Helper()
 	info, err := os.Stat(table)
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	for range 1 + info.Size()/(64<<10) {
 		flip(t, table, random.Int64N(max(info.Size()*9/10, 1)), uint8(random.IntN(8)))
 	}

@@ -99,13 +99,9 @@ func TestDoctor_Slow(t *testing.T) {
 
 	restart := func(env ...string) {
 		t.Helper()
-		if err := b.node.Stop(); err != nil {
-			t.Fatal(err)
-		}
+		noError(t, b.node.Stop())
 		b.node.SetBinary(everpage, append(b.s3.Env(), env...)...)
-		if err := b.node.StartAgain(t.Context()); err != nil {
-			t.Fatal(err)
-		}
+		noError(t, b.node.StartAgain(t.Context()))
 	}
 	restart("AWS_SECRET_ACCESS_KEY=wrong")
 	diagnosed(t, b.node, "object store", "denies access")
@@ -125,26 +121,16 @@ func TestDoctor_Slow(t *testing.T) {
 	if list := examined(t, b.node); len(list) != 1 {
 		t.Errorf("a dead node is not one fault: %+v", list)
 	}
-	if err := other.StartAgain(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, other.StartAgain(t.Context()))
 	healthy(t, b.node, "once node2 is back")
-	if err := other.Stop(); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, other.Stop())
 	b.node.Must(t, "node", "remove", "node2")
 
 	// A server has no slots while its wal_level is minimal, and takes no replication connection.
-	if err := b.node.Stop(); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, b.node.Stop())
 	s.MustSQL(t, "postgres", "select pg_drop_replication_slot(slot_name) from pg_replication_slots", "alter system set wal_level = minimal", "alter system set max_wal_senders = 0")
-	if err := s.Restart(t.Context()); err != nil {
-		t.Fatal(err)
-	}
-	if err := b.node.StartAgain(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, s.Restart(t.Context()))
+	noError(t, b.node.StartAgain(t.Context()))
 	if f := diagnosed(t, b.node, "primary", "wal_level is misconfigured"); !strings.Contains(f.Cure, "SET wal_level = replica") {
 		t.Errorf("%+v", f)
 	}
@@ -179,21 +165,15 @@ func TestDoctorFindsMissingWAL_Slow(t *testing.T) {
 		own := segmentsBelow(t, b.node.Data())
 		return !slices.ContainsFunc(own, func(p string) bool { return segmentOf(p) <= segmentOf(victim) }), fmt.Sprintf("%q", own)
 	})
-	if err := b.node.Stop(); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, b.node.Stop())
 	objects, err := filepath.Glob(filepath.Join(filepath.Dir(victim), segmentOf(victim)+"*")) // the segment, and pieces of it
 	if err != nil || len(objects) == 0 {
 		t.Fatal(objects, err)
 	}
 	for _, o := range objects {
-		if err := os.RemoveAll(o); err != nil {
-			t.Fatal(err)
-		}
+		noError(t, os.RemoveAll(o))
 	}
-	if err := b.node.StartAgain(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, b.node.StartAgain(t.Context()))
 	if f := diagnosed(t, b.node, "archive", "WAL is missing in the object store"); !strings.Contains(f.Cure, "everpage backup now") {
 		t.Errorf("%+v", f)
 	}
@@ -202,12 +182,8 @@ func TestDoctorFindsMissingWAL_Slow(t *testing.T) {
 	healthy(t, b.node, "after the remedy")
 
 	// The archiver finds the gap again whenever it starts.
-	if err := b.node.Stop(); err != nil {
-		t.Fatal(err)
-	}
-	if err := b.node.StartAgain(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, b.node.Stop())
+	noError(t, b.node.StartAgain(t.Context()))
 	eventually(t, "the archiver has listed the archive", func() (bool, string) {
 		archive := backupList(t, b.node).Archive
 		return archive.End >= end, fmt.Sprintf("%+v", archive)
@@ -234,9 +210,7 @@ func segmentsBelow(t *testing.T, dir string) (list []string) {
 		}
 		return nil
 	})
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	slices.SortFunc(list, func(a, b string) int { return strings.Compare(segmentOf(a), segmentOf(b)) })
 	return list
 }

@@ -28,15 +28,11 @@ func testBeforeADrop(t *testing.T, major int) {
 	n := newNode(t)
 	attach(t, n, s)
 	location := filepath.Join(t.TempDir(), "space")
-	if err := s.MakeDir(location); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, s.MakeDir(location))
 	s.MustSQL(t, "postgres", "create database shop", "create database other", "create table log (i int)", fmt.Sprintf("create tablespace space location '%s'", location))
 	s.MustSQL(t, "shop", "create table orders as select g from generate_series(1, 1000) g")
 	for _, db := range []string{"shop", "other"} {
-		if err := s.WaitTrue(ctx, fmt.Sprintf("select not exists (select from pg_stat_activity where datname = '%s')", db)); err != nil {
-			t.Fatal(err)
-		}
+		noError(t, s.WaitTrue(ctx, fmt.Sprintf("select not exists (select from pg_stat_activity where datname = '%s')", db)))
 	}
 	xid := func(sql string) string { // of the transaction that commits right after this one
 		t.Helper()
@@ -51,9 +47,7 @@ func testBeforeADrop(t *testing.T, major int) {
 	var pid int
 	fmt.Sscan(checkpointer, &pid)
 	busy := s.MustSQL(t, "postgres", "insert into log values (2) returning (pg_current_xact_id()::text::bigint + 1)")[0][0]
-	if err := syscall.Kill(pid, syscall.SIGSTOP); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, syscall.Kill(pid, syscall.SIGSTOP))
 	dropped := make(chan error, 1)
 	go func() {
 		_, err := s.SQL(ctx, "postgres", "drop database other")
@@ -66,9 +60,7 @@ func testBeforeADrop(t *testing.T, major int) {
 	if killed := syscall.Kill(pid, syscall.SIGCONT); err != nil || killed != nil {
 		t.Fatal(err, killed)
 	}
-	if err := <-dropped; err != nil {
-		t.Fatal(err)
-	}
+	noError(t, <-dropped)
 	caughtUp(t, n, s)
 
 	dir := filepath.Join(t.TempDir(), "database")

@@ -50,9 +50,7 @@ func serveHours(hour string, args []string) (err error) {
 func TestADeletedHistoryGoes_Slow(t *testing.T) {
 	t.Parallel()
 	self, err := os.Executable()
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	objects := t.TempDir()
 	n := nodetest.New(t, nodetest.Config{Binary: everpage, Data: filepath.Join(t.TempDir(), "node"), Command: []string{self}, Env: []string{hourEnv + "=1h"},
 		Args: []string{"--store", "file://" + objects}})
@@ -76,9 +74,7 @@ func TestADeletedHistoryGoes_Slow(t *testing.T) {
 	}
 	histories := func() (list []history) {
 		t.Helper()
-		if err := n.JSON(t.Context(), &list, "history", "list"); err != nil {
-			t.Fatal(err)
-		}
+		noError(t, n.JSON(t.Context(), &list, "history", "list"))
 		return list
 	}
 	old, before := histories()[0], disk.Used(n.Data())
@@ -91,9 +87,7 @@ func TestADeletedHistoryGoes_Slow(t *testing.T) {
 		t.Helper()
 		n.Kill9()
 		n.SetBinary(everpage, hourEnv+"="+hour)
-		if err := n.StartAgain(t.Context()); err != nil {
-			t.Fatal(err)
-		}
+		noError(t, n.StartAgain(t.Context()))
 	}
 	again("100ms")
 	eventually(t, "some hours are counted", func() (bool, string) {

@@ -21,9 +21,7 @@ import (
 func TestDutiesFailInTurn(t *testing.T) {
 	t.Parallel()
 	server := s3test.New(t, t.TempDir())
-	if err := server.Bucket("history"); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, server.Bucket("history"))
 	proxy := s3test.NewProxy(t, server)
 	deny := func(method, path string) {
 		proxy.Decide(func(r *http.Request) (f s3test.Fault) {
@@ -80,13 +78,9 @@ func TestDutiesFailInTurn(t *testing.T) {
 		statusWarns(t, n, effect, false)
 	}
 
-	if err := s.Stop(t.Context(), pgtest.Fast); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, s.Stop(t.Context(), pgtest.Fast))
 	fails("follow", func() {
-		if err := s.StartAgain(t.Context()); err != nil {
-			t.Fatal(err)
-		}
+		noError(t, s.StartAgain(t.Context()))
 	})
 
 	deny(http.MethodPut, "/wal/")

@@ -72,18 +72,14 @@ func TestDoctorAfterFailedVerify(t *testing.T) {
 				b[len(b)/2] ^= 1
 				err = os.WriteFile(path, b, 0o600)
 			}
-			if err != nil {
-				t.Fatal(err)
-			}
+			noError(t, err)
 		}
 	}
 	n.Kill9()
 	flip()
 	n = newNode(t, "--store", "file://"+store, "--recover") // it has no copy from which to repair them
 	refused(t, n, 6, nil, "verify")
-	if err := errors.Join(n.Stop(), n.StartAgain(t.Context())); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, errors.Join(n.Stop(), n.StartAgain(t.Context())))
 	f := diagnosed(t, n, "proof", "everpage verify found a problem")
 	statusWarns(t, n, "everpage verify found a problem: corrupt", true)
 	flip()

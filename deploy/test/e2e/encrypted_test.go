@@ -19,9 +19,7 @@ func TestEncryptedStore_Slow(t *testing.T) {
 	t.Parallel()
 	random := randtest.New(t)
 	keyFile := filepath.Join(t.TempDir(), "keys")
-	if err := store.AddKey(keyFile, "first"); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, store.AddKey(keyFile, "first"))
 	s, b := newPrimary(t), newBackedUp(t, "--store-key-file", keyFile)
 	const row = "kept-by-nobody-but-us-7Qz1"
 	s.MustSQL(t, "postgres", "create role clerk login password 'a secret'", "create table ledger as select '"+row+"' as entry")
@@ -36,9 +34,7 @@ func TestEncryptedStore_Slow(t *testing.T) {
 	b.node.Must(t, "verify")
 	diagnosed(t, b.node, "store key", "no copy of the object store's encryption keys has been confirmed")
 	other := filepath.Join(t.TempDir(), "other")
-	if err := store.AddKey(other, "first"); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, store.AddKey(other, "first"))
 	if r := b.node.Run(t.Context(), "store", "confirm-copy", other); r.Code == 0 || !strings.Contains(r.Stderr, "copy the --store-key-file") {
 		t.Errorf("a file with another key passes for a copy: %s%s", r.Stdout, r.Stderr)
 	}
@@ -50,13 +46,9 @@ func TestEncryptedStore_Slow(t *testing.T) {
 	// The same objects are looked at as the bucket has them, and with the key: there both texts must be found, or not finding them would say nothing.
 	dir := b.s3.Path("history", "cluster")
 	bucket, err := store.OpenFile(dir)
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	keys, err := store.ReadKeys(keyFile)
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	for _, text := range []string{row, hash} {
 		if names := objectsWith(t, bucket, text); len(names) > 0 {
 			t.Errorf("%q can be read in %v", text, names)
@@ -66,9 +58,7 @@ func TestEncryptedStore_Slow(t *testing.T) {
 		}
 	}
 
-	if err := os.RemoveAll(b.node.Data()); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, os.RemoveAll(b.node.Data()))
 	keyless := nodetest.Config{Binary: everpage, Data: filepath.Join(t.TempDir(), "keyless"), Env: b.s3.Env(), Args: []string{"--recover", "--store", b.url}}
 	if _, err := nodetest.Start(t.Context(), keyless); err == nil || !strings.Contains(err.Error(), "encrypted with the key first") || !strings.Contains(err.Error(), "--store-key-file") {
 		t.Errorf("recovery without the key: %v", err)
@@ -112,18 +102,12 @@ func TestEncryptionSwitchedOn_Slow(t *testing.T) {
 	plain := b.args
 	var end pg.LSN
 	for _, name := range []string{"first", "second"} {
-		if err := store.AddKey(keyFile, name); err != nil {
-			t.Fatal(err)
-		}
+		noError(t, store.AddKey(keyFile, name))
 		newestFirst(t, keyFile)
 		b.args = append(plain[:len(plain):len(plain)], "--store-key-file", keyFile)
-		if err := b.node.Stop(); err != nil {
-			t.Fatal(err)
-		}
+		noError(t, b.node.Stop())
 		b.node.SetArgs(b.args...)
-		if err := b.node.StartAgain(t.Context()); err != nil {
-			t.Fatal(err)
-		}
+		noError(t, b.node.StartAgain(t.Context()))
 		pgbench(t, s, "-c", "2", "-t", "100")
 		end = caughtUp(t, b.node, s)
 		b.node.Must(t, "backup", "now")
@@ -132,9 +116,7 @@ func TestEncryptionSwitchedOn_Slow(t *testing.T) {
 	}
 	want := recordedDigests(t, b.node, random, first, end, 4)
 	b.node.Kill9()
-	if err := os.RemoveAll(b.node.Data()); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, os.RemoveAll(b.node.Data()))
 	n := b.recovered(t)
 	waitReadable(t, n, end)
 	restored(t, n)
@@ -145,13 +127,9 @@ func TestEncryptionSwitchedOn_Slow(t *testing.T) {
 func newestFirst(t *testing.T, path string) {
 	t.Helper()
 	b, err := os.ReadFile(path)
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	lines := strings.SplitAfter(strings.TrimSuffix(string(b), "\n")+"\n", "\n")
 	lines = lines[:len(lines)-1]
 	slices.Reverse(lines)
-	if err := os.WriteFile(path, []byte(strings.Join(lines, "")), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, os.WriteFile(path, []byte(strings.Join(lines, "")), 0o600))
 }

@@ -46,29 +46,21 @@ func TestEndpointCanBeVerified_Slow(t *testing.T) {
 
 	t.Run("its certificate is neither a node's nor a client's", func(t *testing.T) {
 		key, request, err := pki.NewKey()
-		if err != nil {
-			t.Fatal(err)
-		}
+		noError(t, err)
 		admin := pb.NewAdminServiceClient(connectAs(t, n.Address(), reader))
 		if _, err := admin.IssueEndpointCertificate(t.Context(), &pb.IssueEndpointCertificateRequest{Request: request, Hosts: []string{pki.ServerName}}); err == nil {
 			t.Error("it got the name of all nodes")
 		}
 		issued, err := admin.IssueEndpointCertificate(t.Context(), &pb.IssueEndpointCertificateRequest{Request: request, Hosts: []string{"127.0.0.1", "NODE1"}})
-		if err != nil {
-			t.Fatal(err)
-		}
+		noError(t, err)
 		leaf, err := x509.ParseCertificate(issued.Certificate)
-		if err != nil {
-			t.Fatal(err)
-		}
+		noError(t, err)
 		asServer := tls.ConnectionState{PeerCertificates: []*x509.Certificate{leaf}}
 		if leaf.VerifyHostname("node1") == nil || reader.Client("127.0.0.1").VerifyConnection(asServer) == nil {
 			t.Error("a client takes it for a node")
 		}
 		asClient, err := pki.New(key, issued.Certificate, issued.Authorities)
-		if err != nil {
-			t.Fatal(err)
-		}
+		noError(t, err)
 		conn := connectAs(t, n.Address(), asClient)
 		for method := range access.Table {
 			if text, code := callAny(t, conn, "", method, nil); code != codes.PermissionDenied {

@@ -76,9 +76,7 @@ func (x *expiring) restart(promote bool) {
 	ctx := x.t.Context()
 	must := func(err error) {
 		x.t.Helper()
-		if err != nil {
-			x.t.Fatal(err)
-		}
+		noError(x.t, err)
 	}
 	var load sync.WaitGroup
 	load.Go(func() {
@@ -108,9 +106,7 @@ type shownLineage struct {
 
 func (x *expiring) lineages() []shownLineage {
 	var shown struct{ Branches []shownLineage }
-	if err := x.node.JSON(x.t.Context(), &shown, "retention", "show"); err != nil {
-		x.t.Fatal(err)
-	}
+	noError(x.t, x.node.JSON(x.t.Context(), &shown, "retention", "show"))
 	return shown.Branches
 }
 
@@ -177,9 +173,7 @@ func (x *expiring) storeBytes() (total int64) {
 		}
 		return nil
 	})
-	if err != nil {
-		x.t.Fatal(err)
-	}
+	noError(x.t, err)
 	x.t.Logf("the object store has %d bytes: %v\n%s", total, parts, x.node.Must(x.t, "retention", "show"))
 	return total
 }

@@ -35,9 +35,7 @@ func newPair(t *testing.T, major int, settings map[string]string, standby ...map
 func (p *pair) addStandby(of *pgtest.Server, settings ...map[string]string) *pgtest.Server {
 	p.t.Helper()
 	standby, err := of.Standby(p.t.Context(), "standby", pgtest.Config{Dir: filepath.Join(p.t.TempDir(), "standby"), Settings: pgtest.Merge(append([]map[string]string{{"wal_retrieve_retry_interval": "100ms"}}, settings...)...)})
-	if err != nil {
-		p.t.Fatal(err)
-	}
+	noError(p.t, err)
 	pgtest.CloseWith(p.t, standby)
 	return standby
 }
@@ -52,9 +50,7 @@ func (p *pair) conninfo() string {
 func flushed(t *testing.T, s *pgtest.Server) pg.LSN {
 	t.Helper()
 	text, err := s.FlushedLSN(t.Context())
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	return parseLSN(t, text)
 }
 
@@ -62,13 +58,9 @@ func flushed(t *testing.T, s *pgtest.Server) pg.LSN {
 func (p *pair) cut() {
 	p.t.Helper()
 	p.primary.MustSQL(p.t, "postgres", "insert into log values (0)") // takes along what was committed without a flush
-	if err := p.standby.WaitReplayed(p.t.Context(), flushed(p.t, p.primary).String()); err != nil {
-		p.t.Fatal(err)
-	}
+	noError(p.t, p.standby.WaitReplayed(p.t.Context(), flushed(p.t, p.primary).String()))
 	p.standby.MustSQL(p.t, "postgres", "alter system set primary_conninfo = ''", "select pg_reload_conf()")
-	if err := p.standby.WaitTrue(p.t.Context(), "select count(*) = 0 from pg_stat_wal_receiver"); err != nil {
-		p.t.Fatal(err)
-	}
+	noError(p.t, p.standby.WaitTrue(p.t.Context(), "select count(*) = 0 from pg_stat_wal_receiver"))
 }
 
 // promote makes the standby the primary.
@@ -157,9 +149,7 @@ func compareBranch(t *testing.T, n *nodetest.Node, branch uint32, s *pgtest.Serv
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	defer cancel()
 	r, err := n.CompareBranch(ctx, branch, s.DataDir())
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	if !r.OK() || r.Final.Pages == 0 {
 		t.Errorf("lineage %d differs from its server: %d mismatches, %d damaged pages of %d: %+v", branch, r.Mismatches, r.Damaged, r.Final.Pages, r.Found)
 		return
@@ -175,9 +165,7 @@ func TestFailover(t *testing.T) {
 		majors = nil
 		for m := range strings.SplitSeq(text, ",") {
 			major, err := strconv.Atoi(m)
-			if err != nil {
-				t.Fatal(err)
-			}
+			noError(t, err)
 			majors = append(majors, major)
 		}
 	}
@@ -203,9 +191,7 @@ func TestFailover(t *testing.T) {
 			tail := flushed(t, p.primary)
 			waitReadable(t, n, tail)
 			first := p.primary
-			if err := first.Stop(t.Context(), pgtest.Fast); err != nil {
-				t.Fatal(err)
-			}
+			noError(t, first.Stop(t.Context(), pgtest.Fast))
 			waitState(t, n, "waiting", "")
 			n.Must(t, "page", "get", rel, "0", "--lsn", tail.String())
 			p.promote()
@@ -229,46 +215,32 @@ func TestFailover(t *testing.T) {
 			commit(t, second, 111, 120)
 			caughtUp(t, n, second)
 			at, err := second.CurrentLSN(t.Context())
-			if err != nil {
-				t.Fatal(err)
-			}
-			if err := p.standby.WaitReplayed(t.Context(), at); err != nil {
-				t.Fatal(err)
-			}
+			noError(t, err)
+			noError(t, p.standby.WaitReplayed(t.Context(), at))
 			n.Kill9()
-			if err := second.Stop(t.Context(), pgtest.Fast); err != nil {
-				t.Fatal(err)
-			}
+			noError(t, second.Stop(t.Context(), pgtest.Fast))
 			p.promote()
 			commit(t, p.primary, 201, 210)
 			for range 3 { // and at moments of the switch
-				if err := n.StartAgain(t.Context()); err != nil {
-					t.Fatal(err)
-				}
+				noError(t, n.StartAgain(t.Context()))
 				select {
 				case <-t.Context().Done():
 				case <-time.After(time.Duration(random.IntN(400)) * time.Millisecond):
 				}
 				n.Kill9()
 			}
-			if err := n.StartAgain(t.Context()); err != nil {
-				t.Fatal(err)
-			}
+			noError(t, n.StartAgain(t.Context()))
 			onBranch(t, n, 3, 3)
 			commit(t, p.primary, 211, 220)
 			caughtUp(t, n, p.primary)
 			lostAre(t, n, 2, nil)
 
 			// The old primary comes back, under an address of the conninfo.
-			if err := first.StartAgain(t.Context()); err != nil {
-				t.Fatal(err)
-			}
+			noError(t, first.StartAgain(t.Context()))
 			refused(t, n, 1, []string{"old primary"}, "attach", first.URI("postgres"))
 			n.Must(t, "check", "--quiet")
 			n.Kill9()
-			if err := n.StartAgain(t.Context()); err != nil {
-				t.Fatal(err)
-			}
+			noError(t, n.StartAgain(t.Context()))
 			compareStopped(t, n, p.primary)
 			compareBranch(t, n, 2, second)
 			lostAre(t, n, 1, gone)
@@ -306,27 +278,19 @@ func TestFailoverOfACluster_Slow(t *testing.T) {
 		waitReadable(t, n, flushed(t, p.primary))
 	}
 	first := p.primary
-	if err := first.Kill9(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, first.Kill9(t.Context()))
 	p.promote()
 	onBranch(t, nodes[0], 2, 2)
 	onBranch(t, nodes[1], 2, 2)
 	// The old primary comes back first in the conninfo: nobody listens to it, nor do reads stop.
-	if err := first.StartAgain(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, first.StartAgain(t.Context()))
 	first.MustSQL(t, "postgres", "set synchronous_commit = local; insert into log values (2000)")
 	p.primary.MustSQL(t, "postgres", "update f1 set v = v || 'y' where i % 5 = 0", "set synchronous_commit = local; insert into log select generate_series(101, 200)")
 	everywhere(nodes[:2], p.primary)
-	if err := nodes[2].StartAgain(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, nodes[2].StartAgain(t.Context()))
 	onBranch(t, nodes[2], 2, 2)
 	nodes[1].Kill9()
-	if err := nodes[1].StartAgain(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, nodes[1].StartAgain(t.Context()))
 	onBranch(t, nodes[1], 2, 2)
 	nodes = append(nodes, joinNode(t, "node4", nodes[1]))
 	settled(t, nodes[0], map[string]int{"node1": 6, "node2": 6, "node3": 6, "node4": 6})
@@ -381,9 +345,7 @@ func TestFailoverOfACluster_Slow(t *testing.T) {
 func branchEnd(t *testing.T, n *nodetest.Node, branch uint32) pg.LSN {
 	t.Helper()
 	var v branches
-	if err := n.JSON(t.Context(), &v, "info"); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, n.JSON(t.Context(), &v, "info"))
 	for _, b := range v.Branches {
 		if b.Number == branch {
 			return b.Newest

@@ -110,9 +110,7 @@ func newFlipStore(t *testing.T, keyArgs ...string) *flipStore {
 
 func (f *flipStore) size(name string) int64 {
 	info, err := os.Stat(filepath.Join(f.dir, name))
-	if err != nil {
-		f.t.Fatal(err)
-	}
+	noError(f.t, err)
 	return info.Size()
 }
 
@@ -218,9 +216,7 @@ func (f *flipStore) salvage(of string) (r salvaged) {
 		}
 		return err
 	})
-	if err != nil {
-		f.t.Fatal(err)
-	}
+	noError(f.t, err)
 	return r
 }
 

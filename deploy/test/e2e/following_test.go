@@ -23,9 +23,7 @@ func TestAttachStreamsAndServes(t *testing.T) {
 	t.Parallel()
 	s := pgtest.New(t, pgtest.Config{Settings: primarySettings(), InitdbArgs: []string{"--data-checksums"}})
 	space := filepath.Join(t.TempDir(), "space")
-	if err := s.MakeDir(space); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, s.MakeDir(space))
 	s.MustSQL(t, "postgres", "create tablespace apart location '"+space+"'",
 		"create table far (id int primary key, v text) tablespace apart", "insert into far select i, 'before' from generate_series(1, 20) i")
 	if _, err := s.Pgbench(t.Context(), "-i", "-q", "-s", "1"); err != nil {
@@ -134,9 +132,7 @@ func TestSynchronousCommit(t *testing.T) {
 		return len(rows) == 1, fmt.Sprint(rows)
 	})
 	conn, err := s.Conn(t.Context(), "postgres")
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	defer conn.Close(context.WithoutCancel(t.Context()))
 	attached := make(chan nodetest.Result, 1)
 	go func() { attached <- n.Run(t.Context(), "attach", s.URI("postgres"), "--wait", "--quiet") }()
@@ -151,24 +147,18 @@ func TestSynchronousCommit(t *testing.T) {
 		}
 		early := committed.Load()
 		rows, err := conn.Query(t.Context(), "select application_name, state, sync_state from pg_stat_replication")
-		if err != nil {
-			t.Fatal(err)
-		}
+		noError(t, err)
 		streaming, backing := false, false
 		for rows.Next() {
 			var name, state, sync string
-			if err := rows.Scan(&name, &state, &sync); err != nil {
-				t.Fatal(err)
-			}
+			noError(t, rows.Scan(&name, &state, &sync))
 			backing = backing || state == "backup"
 			streaming = streaming || name == "node1" && (state == "streaming" || state == "catchup")
 			if state == "backup" && (name == "node1" || sync != "async") {
 				t.Errorf("the base backup counts as standby %s, %s", name, sync)
 			}
 		}
-		if err := rows.Err(); err != nil {
-			t.Fatal(err)
-		}
+		noError(t, rows.Err())
 		if backing {
 			backups++
 		}
@@ -179,18 +169,14 @@ func TestSynchronousCommit(t *testing.T) {
 	if backups == 0 {
 		t.Error("the base backup was never seen")
 	}
-	if err := <-waiting; err != nil {
-		t.Fatal(err)
-	}
+	noError(t, <-waiting)
 
 	// What a commit waits for is on disk here, and said so.
 	for range 20 {
 		at := parseLSN(t, s.MustSQL(t, "postgres", "set synchronous_commit = on; insert into t values (1)",
 			"select pg_current_wal_insert_lsn()")[0][0])
 		f, err := n.Status(t.Context())
-		if err != nil {
-			t.Fatal(err)
-		}
+		noError(t, err)
 		// The position behind the commit may lie behind a page header that no record has followed yet.
 		if durable := parseLSN(t, f.Durable); durable+64 < at {
 			t.Fatalf("a commit before %s returned, durable is %s", at, durable)
@@ -223,14 +209,10 @@ func TestSynchronousCommit(t *testing.T) {
 		t.Fatalf("a commit returned without its standby: %v", err)
 	default:
 	}
-	if err := n.StartAgain(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, n.StartAgain(t.Context()))
 	select {
 	case err := <-waiting:
-		if err != nil {
-			t.Fatal(err)
-		}
+		noError(t, err)
 	case <-time.After(patience):
 		t.Fatal("the commit still waits after the node is back")
 	}
@@ -265,9 +247,7 @@ func TestDetach(t *testing.T) {
 
 	// What was kept goes on where it ended, also over a restart: the primary still has that WAL.
 	n.Kill9()
-	if err := n.StartAgain(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, n.StartAgain(t.Context()))
 	n.Must(t, "page", "get", rel, "0", "--lsn", at.String())
 	attach(t, n, s)
 	caughtUp(t, n, s)
@@ -284,17 +264,13 @@ func TestDetach(t *testing.T) {
 	n.Must(t, "page", "get", rel, "0", "--lsn", newest.String())
 
 	// With the primary down the SQL is printed, and it is right.
-	if err := s.Stop(t.Context(), pgtest.Fast); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, s.Stop(t.Context(), pgtest.Fast))
 	out := n.Must(t, "detach")
 	_, sql, found := strings.Cut(out, "\n  ")
 	if !found || !strings.Contains(sql, "pg_drop_replication_slot") {
 		t.Fatalf("detach from a stopped primary printed %q", out)
 	}
-	if err := s.StartAgain(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, s.StartAgain(t.Context()))
 	s.MustSQL(t, "postgres", strings.TrimSpace(sql))
 	if got := slots(); got != "[]" {
 		t.Errorf("after the printed SQL there are slots %s", got)
@@ -323,8 +299,6 @@ func TestFollowsSmallWALSegments_Slow(t *testing.T) {
 	}
 	n.Kill9()
 	s.MustSQL(t, "postgres", "delete from t where i % 3 = 0", "vacuum t")
-	if err := n.StartAgain(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, n.StartAgain(t.Context()))
 	compareStopped(t, n, s)
 }

@@ -67,13 +67,9 @@ func (x *forgetting) eachTable(statement string) {
 func (x *forgetting) droppedKeys(n *nodetest.Node) (count int) {
 	const postgresOID = 5
 	t := x.t
-	if err := n.Stop(); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, n.Stop())
 	store, err := chunk.Open(chunk.Options{Dir: filepath.Join(n.Data(), "store"), Redoer: nothing{}, Shards: forgottenShards})
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	p, _ := store.Progress(1)
 	err = store.Forks(t.Context(), 1, p.Readable, func(f chunk.ForkState) error {
 		if !f.Exists && f.Fork.DB == postgresOID && f.Fork.Fork == 0 {
@@ -84,12 +80,8 @@ func (x *forgetting) droppedKeys(n *nodetest.Node) (count int) {
 	if err != nil {
 		t.Error(err)
 	}
-	if err := store.Close(); err != nil {
-		t.Fatal(err)
-	}
-	if err := n.StartAgain(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, store.Close())
+	noError(t, n.StartAgain(t.Context()))
 	t.Logf("the node at %s knows %d dropped files", n.Address(), count)
 	return count
 }
@@ -181,9 +173,7 @@ func TestDroppedFilesAreForgotten(t *testing.T) {
 	for _, n := range x.nodes {
 		n.Kill9()
 	}
-	if err := x.primary.StartAgain(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, x.primary.StartAgain(t.Context()))
 	x.node = x.start("--recover")
 	restored(t, x.node)
 	attach(t, x.node, x.primary)

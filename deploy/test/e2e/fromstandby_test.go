@@ -13,13 +13,6 @@ import (
 
 const noEverpageSlots = "select count(*) = 0 from pg_replication_slots where slot_name like 'everpage%'"
 
-func noError(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
-
 func awaitQuery(t *testing.T, s *pgtest.Server, query string) {
 	t.Helper()
 	eventually(t, query, func() (bool, string) {

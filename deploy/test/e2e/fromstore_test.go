@@ -34,9 +34,7 @@ func (r storeReader) run(code int, text string, meanwhile func(*os.Process), arg
 	cmd.Env = slices.Concat(os.Environ(), r.env, []string{"TMPDIR=" + scratch, "EVERPAGE_SERVER=invalid", "EVERPAGE_TLS_CERT=/absent"})
 	var out bytes.Buffer
 	cmd.Stdout, cmd.Stderr = &out, &out
-	if err := cmd.Start(); err != nil {
-		r.t.Fatal(err)
-	}
+	noError(r.t, cmd.Start())
 	if meanwhile != nil {
 		meanwhile(cmd.Process)
 	}
@@ -175,9 +173,7 @@ func TestRestoreFromDamagedStore_Slow(t *testing.T) {
 	clones := newCloneHome(t, n)
 	keep := func(kinds ...string) {
 		for _, kind := range kinds {
-			if err := os.CopyFS(filepath.Join(older, kind), os.DirFS(filepath.Join(objects, kind))); err != nil {
-				t.Fatal(err)
-			}
+			noError(t, os.CopyFS(filepath.Join(older, kind), os.DirFS(filepath.Join(objects, kind))))
 		}
 	}
 	keep("root", "manifests", "layers")

@@ -22,9 +22,7 @@ func TestGapIsClosedFromTheArchive_Slow(t *testing.T) {
 	archive := filepath.Join(s.DataDir(), "../wal archive")
 	must := func(errs ...error) {
 		t.Helper()
-		if err := errors.Join(errs...); err != nil {
-			t.Fatal(err)
-		}
+		noError(t, errors.Join(errs...))
 	}
 	must(s.MakeDir(archive))
 	removeWAL := func() {

@@ -177,9 +177,7 @@ func waitState(t *testing.T, n *nodetest.Node, state, text string) nodetest.Foll
 func caughtUp(t *testing.T, n *nodetest.Node, s *pgtest.Server) pg.LSN {
 	t.Helper()
 	text, err := s.CurrentLSN(t.Context())
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	at := parseLSN(t, text)
 	waitReadable(t, n, at)
 	return at
@@ -197,9 +195,7 @@ func waitReadable(t *testing.T, n *nodetest.Node, at pg.LSN) {
 func parseLSN(t *testing.T, text string) pg.LSN {
 	t.Helper()
 	at, err := pg.ParseLSN(text)
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	return at
 }
 
@@ -207,9 +203,7 @@ func parseLSN(t *testing.T, text string) pg.LSN {
 func newClient(t *testing.T, n *nodetest.Node) *pageapi.Client {
 	t.Helper()
 	c, err := pageapi.NewClient([]string{n.Address()})
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	c.UseSource(n.SourceName())
 	t.Cleanup(func() { c.Close() })
 	return c
@@ -220,15 +214,11 @@ func compareStopped(t *testing.T, n *nodetest.Node, s *pgtest.Server) *verify.Re
 	t.Helper()
 	caughtUp(t, n, s)
 	waitState(t, n, "streaming", "") // the server's last record comes by stream only
-	if err := s.Stop(t.Context(), pgtest.Fast); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, s.Stop(t.Context(), pgtest.Fast))
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	defer cancel()
 	r, err := n.CompareStopped(ctx, s.DataDir())
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	if !r.OK() || r.Final.Pages == 0 || r.Final.Objects == 0 {
 		t.Errorf("the stopped primary differs: %d mismatches, %d damaged pages, %d pages and %d objects compared", r.Mismatches, r.Damaged, r.Final.Pages, r.Final.Objects)
 		for _, m := range r.Found {
@@ -251,6 +241,14 @@ func refused(t *testing.T, n *nodetest.Node, code int, texts []string, args ...s
 		if !strings.Contains(r.Stderr, text) {
 			t.Errorf("everpage %s: the message lacks %q:\n%s", strings.Join(args, " "), text, r.Stderr)
 		}
+	}
+}
+
+// noError ends the test at an error.
+func noError(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
 	}
 }
 

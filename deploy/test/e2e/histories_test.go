@@ -34,9 +34,7 @@ func TestTwoMajorsSideBySide_Slow(t *testing.T) {
 	}
 	compareBranch(t, n, 1, servers[0])
 	n.Kill9()
-	if err := n.StartAgain(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, n.StartAgain(t.Context()))
 	for i, s := range servers {
 		compareBranch(t, n, uint32(i+1), s)
 	}
@@ -87,9 +85,7 @@ func TestHistoryEndsForACluster_Slow(t *testing.T) {
 		s.MustSQL(t, "postgres", "update f1 set v = v || 'y'", "select pg_switch_wal()", "checkpoint")
 	}
 	for _, n := range nodes {
-		if err := n.StartAgain(t.Context()); err != nil {
-			t.Fatal(err)
-		}
+		noError(t, n.StartAgain(t.Context()))
 	}
 	for _, n := range nodes {
 		onBranch(t, n, 2, 1)
@@ -138,9 +134,7 @@ func TestAnUpgradeIsTakenBack_Slow(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	if err := old.StartAgain(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, old.StartAgain(t.Context()))
 	attach(t, nodes[0], old)
 	for _, n := range nodes {
 		onBranch(t, n, 1, 1)

@@ -43,9 +43,7 @@ func TestTenRestoresInPlace(t *testing.T) {
 		waitReadable(t, n, at)
 		dir := filepath.Join(t.TempDir(), fmt.Sprint("copy", round))
 		n.Must(t, "restore", dir, "--in-place", "--lsn", at.String(), "--quiet")
-		if err := s.Stop(ctx, pgtest.Fast); err != nil { // sends what it has
-			t.Fatal(err)
-		}
+		noError(t, s.Stop(ctx, pgtest.Fast)) // sends what it has
 		<-ended
 		acked[round] = base + commits.Len()
 		s = inPlace(t, s, dir)
@@ -64,9 +62,7 @@ func TestTenRestoresInPlace(t *testing.T) {
 	}
 
 	var v branches
-	if err := n.JSON(ctx, &v, "info"); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, n.JSON(ctx, &v, "info"))
 	if len(v.Branches) != rounds+1 {
 		t.Errorf("there are %d branches, want %d", len(v.Branches), rounds+1)
 	}

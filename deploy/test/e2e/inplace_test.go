@@ -13,13 +13,9 @@ import (
 func inPlace(t *testing.T, s *pgtest.Server, dir string) *pgtest.Server {
 	t.Helper()
 	port := s.Port()
-	if err := s.Close(); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, s.Close())
 	next, err := pgtest.Open(t.Context(), dir, pgtest.Config{Dir: dir + ".server", Port: port, Settings: primarySettings()})
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	pgtest.CloseWith(t, next)
 	return next
 }
@@ -64,16 +60,12 @@ func TestRestoredInPlace(t *testing.T) {
 	p.standby.MustSQL(t, "postgres", fmt.Sprintf("alter system set primary_conninfo = 'host=127.0.0.1 port=%d user=postgres'", s.Port()), "select pg_reload_conf()")
 	s.MustSQL(t, "postgres", "insert into log values (-1)")
 	end := caughtUp(t, n, s)
-	if err := p.standby.WaitReplayed(ctx, flushed(t, s).String()); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, p.standby.WaitReplayed(ctx, flushed(t, s).String()))
 	if got := rows(p.standby); got != "1102" {
 		t.Errorf("the standby has %s rows, want 1102", got)
 	}
 	var v branches
-	if err := n.JSON(ctx, &v, "info"); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, n.JSON(ctx, &v, "info"))
 	list := v.Branches
 	if len(list) != 3 || list[0].Parent != 0 || list[1].Parent != 1 || list[2].Parent != 1 || len(list[0].Holes)+len(list[1].Holes)+len(list[2].Holes) != 0 {
 		t.Errorf("the branches are %+v, want two that forked off the first, and no hole", list)

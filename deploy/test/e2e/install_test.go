@@ -34,9 +34,7 @@ func installedFiles(t *testing.T, dir string) map[string]fs.FileMode {
 		}
 		return err
 	})
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	return files
 }
 
@@ -55,13 +53,9 @@ func TestInstallAndUninstall(t *testing.T) {
 		}
 	}
 	const foreign, stale = "share/man/man1/psql.1", "share/man/man1/everpage-removed.1"
-	if err := os.MkdirAll(filepath.Join(root, "share/man/man1"), 0o755); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, os.MkdirAll(filepath.Join(root, "share/man/man1"), 0o755))
 	for _, name := range []string{foreign, stale} {
-		if err := os.WriteFile(filepath.Join(root, name), nil, 0o600); err != nil {
-			t.Fatal(err)
-		}
+		noError(t, os.WriteFile(filepath.Join(root, name), nil, 0o600))
 	}
 
 	run("install")
@@ -92,9 +86,7 @@ func TestInstallAndUninstall(t *testing.T) {
 			continue
 		}
 		page, err := os.ReadFile(filepath.Join(root, name))
-		if err != nil {
-			t.Fatal(err)
-		}
+		noError(t, err)
 		for _, link := range relativeLink.FindAllSubmatch(page, -1) {
 			if _, err := os.Stat(filepath.Join(root, filepath.Dir(name), string(link[1]))); err != nil {
 				t.Errorf("%s links to %s, which install.sh does not install", name, link[1])

@@ -48,9 +48,7 @@ func filesOf(t *testing.T, pgdata string) map[string]bool {
 		}
 		return nil
 	})
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	for fork, n := range blocks {
 		if _, unlogged := blocks[pg.RelFork{RelFileLocator: fork.RelFileLocator, Fork: pg.InitFork}]; unlogged && fork.Fork != pg.InitFork {
 			continue // no WAL tells of it
@@ -69,9 +67,7 @@ func inventory(t *testing.T, n *nodetest.Node) map[string]bool {
 		Name string
 		Born uint64 `json:"born_lsn"`
 	}
-	if err := n.JSON(t.Context(), &list, "chunk", "list"); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, n.JSON(t.Context(), &list, "chunk", "list"))
 	out := map[string]bool{}
 	for _, c := range list {
 		if c.Born == 0 {
@@ -104,9 +100,7 @@ func unlike(a, b map[string]bool) (out []string) {
 func wholeInventory(t *testing.T, nodes []*nodetest.Node, s *pgtest.Server) (known map[string]bool, at pg.LSN) {
 	t.Helper()
 	at = caughtUp(t, nodes[0], s)
-	if err := s.Stop(t.Context(), pgtest.Fast); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, s.Stop(t.Context(), pgtest.Fast))
 	files := filesOf(t, s.DataDir())
 	if len(files) < 300 {
 		t.Fatalf("the server has %d chunks only", len(files))
@@ -127,13 +121,9 @@ func holders(t *testing.T, nodes []*nodetest.Node, shards uint32, known map[stri
 	t.Helper()
 	held := map[string]bool{}
 	for i, n := range nodes {
-		if err := n.Stop(); err != nil {
-			t.Fatal(err)
-		}
+		noError(t, n.Stop())
 		store, err := chunk.Open(chunk.Options{Dir: filepath.Join(n.Data(), "store"), Redoer: nothing{}, SegmentBlocks: inventoryBlocks, Shards: shards})
-		if err != nil {
-			t.Fatal(err)
-		}
+		noError(t, err)
 		err = store.Usage(t.Context(), 1, func(u chunk.ChunkUsage) error {
 			name := u.Chunk.String()
 			if u.Chunk.Fork != pg.FSMFork && store.Coverage(1, u.Shard).Owned && !known[name] {
@@ -148,9 +138,7 @@ func holders(t *testing.T, nodes []*nodetest.Node, shards uint32, known map[stri
 		if err := store.Close(); err != nil {
 			t.Error(err)
 		}
-		if err != nil {
-			t.Fatal(err)
-		}
+		noError(t, err)
 	}
 	lacking := 0
 	for name := range known {

@@ -41,9 +41,7 @@ const (
 func accountOfServer(t *testing.T, s *pgtest.Server) *syscall.Credential {
 	t.Helper()
 	var st syscall.Stat_t
-	if err := syscall.Stat(s.DataDir(), &st); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, syscall.Stat(s.DataDir(), &st))
 	return &syscall.Credential{Uid: st.Uid, Gid: st.Gid}
 }
 
@@ -51,9 +49,7 @@ func accountOfServer(t *testing.T, s *pgtest.Server) *syscall.Credential {
 func dirOfServer(t *testing.T, s *pgtest.Server, parent string) string {
 	t.Helper()
 	dir, err := os.MkdirTemp(parent, "evi")
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	t.Cleanup(func() { _ = os.RemoveAll(dir) })
 	if a := accountOfServer(t, s); errors.Join(os.Chown(dir, int(a.Uid), int(a.Gid)), os.Chmod(dir, 0o755)) != nil {
 		t.Fatalf("%s can't be given away", dir)
@@ -66,15 +62,11 @@ func newCloneOwner(t *testing.T, n *nodetest.Node, s *pgtest.Server, account *sy
 	o := &cloneOwner{dir: dirOfServer(t, s, "/var/tmp"), node: n, account: account, through: through}
 	o.home = filepath.Join(o.dir, "c")
 	inherited, err := os.Open(s.DataDir())
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	defer inherited.Close()
 	supervisor := o.command("supervise")
 	supervisor.Env, supervisor.ExtraFiles = append(supervisor.Env, secretVariable), append(make([]*os.File, secretDescriptor-3), inherited)
-	if err := supervisor.Start(); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, supervisor.Start())
 	t.Cleanup(func() {
 		entries, _ := os.ReadDir(o.home)
 		for _, e := range entries {
@@ -113,9 +105,7 @@ func (o *cloneOwner) must(t *testing.T, args ...string) (stdout, stderr string) 
 func (o *cloneOwner) create(t *testing.T, args ...string) (s clone.State) {
 	t.Helper()
 	out, _ := o.must(t, slices.Concat([]string{"create", "-o", "json"}, args)...)
-	if err := json.Unmarshal([]byte(out), &s); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, json.Unmarshal([]byte(out), &s))
 	return s
 }
 
@@ -179,9 +169,7 @@ func connectProbe(address string) string {
 func primaryProbes(t *testing.T, s *pgtest.Server) probes {
 	t.Helper()
 	abstract, err := net.Listen("unix", "@"+rand.Text())
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	t.Cleanup(func() { abstract.Close() })
 	return probes{
 		"port":     fmt.Sprintf(`perl -MSocket -e 'socket(S, PF_INET, SOCK_STREAM, 0) && connect(S, sockaddr_in(%d, INADDR_LOOPBACK)) or exit 1'`, s.Port()),
@@ -260,9 +248,7 @@ func TestCloneSeesOnlyItself_Slow(t *testing.T) {
 			want(t, copied.URI, checkpointer, before)
 
 			// postmaster.pid is valid outside, too.
-			if err := syscall.Kill(o.postmaster(t, "mounted"), syscall.SIGKILL); err != nil {
-				t.Fatal(err)
-			}
+			noError(t, syscall.Kill(o.postmaster(t, "mounted"), syscall.SIGKILL))
 			stop := exec.Command(filepath.Join(copied.Bin, "pg_ctl"), "stop", "-D", filepath.Join(o.home, "copied", "data"))
 			stop.Dir, stop.SysProcAttr = "/", &syscall.SysProcAttr{Credential: account}
 			if out, err := stop.CombinedOutput(); err != nil {
@@ -308,9 +294,7 @@ func byHand(t *testing.T, o *cloneOwner, account *syscall.Credential, c clone.St
 	t.Helper()
 	server := exec.Command(filepath.Join(c.Bin, "postgres"), "-D", filepath.Join(o.home, c.Name, "data"))
 	server.Dir, server.SysProcAttr = "/", &syscall.SysProcAttr{Credential: account}
-	if err := server.Start(); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, server.Start())
 	defer func() { _, _ = server.Process.Signal(syscall.SIGINT), server.Wait() }()
 	eventually(t, "a server that was started by hand", func() (bool, string) {
 		_, err := pgtest.Query(t.Context(), c.URI, "select 1")
@@ -345,13 +329,9 @@ func TestCloneOfAnInstallationElsewhere_Slow(t *testing.T) {
 	s := pgtest.New(t, pgtest.Config{Major: 14, Settings: primarySettings()})
 	attach(t, n, s)
 	bin, err := pgtest.Fetch(t.Context(), 14)
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	prefix := dirOfServer(t, s, "/var/tmp")
-	if err := errors.Join(os.Symlink(bin, prefix+"/bin"), os.MkdirAll(prefix+"/data", 0o755)); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, errors.Join(os.Symlink(bin, prefix+"/bin"), os.MkdirAll(prefix+"/data", 0o755)))
 	c := newCloneHome(t, n).create(t, "a", "--pg-bin", prefix+"/bin")
 	want(t, c.URI, "create extension pgcrypto", "")
 	want(t, c.URI, "select length(digest('a', 'sha256')) || ' ' || (timestamptz '2026-07-01 12:00+00' at time zone 'Asia/Tokyo')", "32 2026-07-01 21:00:00")
@@ -405,14 +385,10 @@ func TestCloneFillsTheDisk_Slow(t *testing.T) {
 	n := newNode(t)
 	shopPrimary(t, n)
 	dir, err := os.MkdirTemp("/tmp", "evd")
-	if err := errors.Join(err, unix.Mount("tmpfs", dir, "tmpfs", 0, "size=320m")); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, errors.Join(err, unix.Mount("tmpfs", dir, "tmpfs", 0, "size=320m")))
 	t.Cleanup(func() { _, _ = unix.Unmount(dir, unix.MNT_DETACH), os.Remove(dir) })
 	clones, err := nodetest.StartClonesIn(dir, n)
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	t.Cleanup(func() { _ = clones.Close() })
 	h := cloneHome{clones}
 	writer, neighbour := h.create(t, "a"), h.create(t, "b")
@@ -436,9 +412,7 @@ func TestCloneFillsTheDisk_Slow(t *testing.T) {
 	if _, after := h.processes(t, "b"); after != before {
 		t.Error("the neighbour was restarted")
 	}
-	if err := unix.Mount("tmpfs", dir, "tmpfs", unix.MS_REMOUNT, "size=1g"); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, unix.Mount("tmpfs", dir, "tmpfs", unix.MS_REMOUNT, "size=1g"))
 	n.Must(t, "clone", "start", "a", "--clones", dir)
 	want(t, writer.URI, "select count(*) from orders", "1")
 }

@@ -32,9 +32,7 @@ func keptPointsOnThreeNodes(t *testing.T, args []string) {
 	settled(t, n, map[string]int{"node1": 4, "node2": 4, "node3": 4})
 	k.collect(n)
 	first.Kill9()
-	if err := n.NewLeader(t.Context(), "node1"); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, n.NewLeader(t.Context(), "node1"))
 	for name := range k.want {
 		k.restore(third, name)
 	}
@@ -59,9 +57,7 @@ func keptPointsOnThreeNodes(t *testing.T, args []string) {
 	want(t, s.URI("postgres"), keptDigest, k.want["audit"])
 	caughtUp(t, n, s)
 	k.restore(n, "monthly-2030-12")
-	if err := s.Stop(t.Context(), pgtest.Fast); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, s.Stop(t.Context(), pgtest.Fast))
 	if r := n.Run(t.Context(), "history", "drop", "1"); !strings.Contains(r.Stderr, "The kept point audit") {
 		t.Errorf("history drop does not name the points:\n%s", r.Stderr)
 	}

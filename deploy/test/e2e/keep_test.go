@@ -63,17 +63,13 @@ func (k *keeping) endYear() string {
 	for _, n := range []int64{0, 0, 0, 0, 1, 4, time.Date(2031, 1, 1, 0, 0, 0, 0, time.UTC).Unix() - midnight.Unix()} {
 		file = binary.BigEndian.AppendUint32(file, uint32(n))
 	}
-	if err := os.WriteFile(filepath.Join(k.zones, "Eve"), append(file, "\x00\x00EVE\x00"...), 0o644); err != nil {
-		k.t.Fatal(err)
-	}
+	noError(k.t, os.WriteFile(filepath.Join(k.zones, "Eve"), append(file, "\x00\x00EVE\x00"...), 0o644))
 	return "Eve"
 }
 
 func (k *keeping) points(n *nodetest.Node) (list []keptPoint) {
 	k.t.Helper()
-	if err := n.JSON(k.t.Context(), &list, "keep", "list"); err != nil {
-		k.t.Fatal(err)
-	}
+	noError(k.t, n.JSON(k.t.Context(), &list, "keep", "list"))
 	return list
 }
 
@@ -174,9 +170,7 @@ func (k *keeping) fill(n *nodetest.Node) {
 	k.primary.MustSQL(t, "postgres", "insert into lost select i, (select string_agg(md5(i || ' ' || j), '') from generate_series(1, 55) j) from generate_series(1, 12000) i",
 		"drop table lost", "update log set i = -i")
 	caughtUp(t, n, k.primary)
-	if err := k.primary.Stop(t.Context(), pgtest.Immediate); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, k.primary.Stop(t.Context(), pgtest.Immediate))
 	k.promote()
 	onBranch(t, n, 2, 2)
 }
@@ -189,9 +183,7 @@ func TestKeptPoints_Slow(t *testing.T) {
 	n.Must(t, "retention", "set", "--wal", "1h")
 	n.Must(t, "attach", k.conninfo(), "--wait", "--quiet")
 	base := filepath.Join(t.TempDir(), "base")
-	if err := k.primary.Basebackup(t.Context(), base, "--wal-method=none"); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, k.primary.Basebackup(t.Context(), base, "--wal-method=none"))
 	segment := finishSegment(t, k.primary)
 	k.fill(n)
 	k.collect(n)

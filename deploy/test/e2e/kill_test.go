@@ -16,9 +16,7 @@ func TestKills_Slow(t *testing.T) {
 		Binary: everpage, Dir: filepath.Join(t.TempDir(), "kills"), Seed: random.Uint64(), NodeKills: 9, PrimaryKills: 3, BothKills: 1, Logf: t.Logf,
 		Args: []string{"--segment-blocks", "16", "--memtable-size", "1000000", "--wal-keep-size", "8000000"},
 	})
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	if r.NodeKills < 9 || r.PrimaryKills < 3 || r.BothKills < 1 || r.Commits == 0 {
 		t.Errorf("only %+v", r)
 	}

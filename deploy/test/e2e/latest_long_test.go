@@ -16,9 +16,7 @@ func TestSourcesCatchUpOnEveryNode(t *testing.T) {
 	t.Parallel()
 	must := func(err error) {
 		t.Helper()
-		if err != nil {
-			t.Fatal(err)
-		}
+		noError(t, err)
 	}
 	p := newPair(t, 16, map[string]string{"autovacuum": "off"})
 	nodes := newCluster(t, 3, "--direct", "1")

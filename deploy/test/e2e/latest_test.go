@@ -27,9 +27,7 @@ func pauseBackend(t *testing.T, s *pgtest.Server, backendType string) (resume fu
 	if err == nil {
 		err = syscall.Kill(pid, syscall.SIGSTOP)
 	}
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	resume = sync.OnceFunc(func() { _ = syscall.Kill(pid, syscall.SIGCONT) })
 	t.Cleanup(resume)
 	return resume
@@ -38,9 +36,7 @@ func pauseBackend(t *testing.T, s *pgtest.Server, backendType string) (resume fu
 func flushPartOfARecord(t *testing.T, s *pgtest.Server) {
 	t.Helper()
 	// The WAL writer flushes full pages only, so it stops within this record of an open transaction.
-	if err := connectTo(t, s.URI("postgres")).Exec(t.Context(), "begin; select pg_logical_emit_message(true, '', repeat('x', 20000))").Close(); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, connectTo(t, s.URI("postgres")).Exec(t.Context(), "begin; select pg_logical_emit_message(true, '', repeat('x', 20000))").Close())
 	eventually(t, "the full pages are flushed", func() (bool, string) {
 		return mustQuery(t, s.URI("postgres"), "select pg_current_wal_insert_lsn() - pg_current_wal_flush_lsn() < 8192") == "t", ""
 	})
@@ -127,23 +123,17 @@ func TestLatestHasEveryCommit_Slow(t *testing.T) {
 		s.MustSQL(t, "postgres", "alter system set synchronous_commit = off")
 		conn := connectTo(t, s.URI("postgres"))
 		rules := "local replication all trust\nhost replication all all trust\n"
-		if err := os.WriteFile(filepath.Join(s.DataDir(), "pg_hba.conf"), []byte(rules), 0o600); err != nil {
-			t.Fatal(err)
-		}
+		noError(t, os.WriteFile(filepath.Join(s.DataDir(), "pg_hba.conf"), []byte(rules), 0o600))
 		s.MustSQL(t, "postgres", "select pg_reload_conf()")
 		eventually(t, "SQL connections are refused", func() (bool, string) {
 			_, err := pgtest.Query(t.Context(), s.URI("postgres"), "select 1")
 			return err != nil, ""
 		})
-		if err := conn.Exec(t.Context(), "set synchronous_commit = on; create table last ()").Close(); err != nil {
-			t.Fatal(err)
-		}
+		noError(t, conn.Exec(t.Context(), "set synchronous_commit = on; create table last ()").Close())
 		mustBeCurrent(t, n, "last", "rel", "find", "last")
 	})
 	t.Run("stopped primary", func(t *testing.T) {
-		if err := s.Stop(t.Context(), pgtest.Fast); err != nil {
-			t.Fatal(err)
-		}
+		noError(t, s.Stop(t.Context(), pgtest.Fast))
 		notAsked := []string{"could not be asked", "may lack commits after"}
 		refused(t, n, 0, notAsked, "changes", "--quiet")
 		refused(t, n, 3, notAsked, "lsn", "--xid", "99999")

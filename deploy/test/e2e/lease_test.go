@@ -18,9 +18,7 @@ func TestLeaseOfOneMoment_Slow(t *testing.T) {
 	ctx := t.Context()
 	must := func(err error) {
 		t.Helper()
-		if err != nil {
-			t.Fatal(err)
-		}
+		noError(t, err)
 	}
 	args := []string{"--store", "file://" + t.TempDir(), "--archive-every", "300ms", "--gc-grace", "1s"}
 	s, n := newPrimary(t), newNode(t, append([]string{"--shards", "4"}, args...)...)
@@ -131,8 +129,6 @@ func TestCloneBelowTheHorizon_Slow(t *testing.T) {
 		return w.Oldest > dropped, fmt.Sprintf("%+v", w)
 	})
 	n.Must(t, "gc")
-	if err := h.Restart(t.Context(), "old"); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, h.Restart(t.Context(), "old"))
 	want(t, c.URI, "select count(*) || ' ' || sum(id) from orders", "1000 500500")
 }

@@ -51,28 +51,20 @@ func plant(t *testing.T, n *nodetest.Node, word string) planted {
 	s.MustSQL(t, "postgres", fmt.Sprintf("select pg_create_restore_point('%s')", word))
 	s.MustSQL(t, "postgres", "insert into t select * from t")
 	rel, err := pg.ParseRel(s.MustSQL(t, "postgres", "select pg_relation_filepath('t')")[0][0])
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	client := newClient(t, n)
 	r, err := client.Resolve(t.Context(), pageapi.Target{LSN: caughtUp(t, n, s)})
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	at := pageapi.Position{Branch: r.Branch, LSN: r.LSN}
 	lease, err := client.Lease(t.Context(), pageapi.Lease{Pos: at, Holder: word}, time.Hour)
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	return planted{word, s, s.MustSQL(t, "postgres", "select system_identifier from pg_control_system()")[0][0], at, pg.RelFork{RelFileLocator: rel}, lease.ID}
 }
 
 // readerRequests has a request about p for each method that a limited certificate may call.
 func readerRequests(t *testing.T, p planted) map[string]proto.Message {
 	_, csr, err := pki.NewKey()
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	branch, lsn := p.at.Branch, uint64(p.at.LSN)
 	at, rel, now := &pb.Position{Branch: branch, Lsn: lsn}, pageapi.RelToWire(p.rel), int64(pg.TimestampOf(time.Now()))
 	return map[string]proto.Message{
@@ -218,9 +210,7 @@ func limitedCertificate(t *testing.T, n *nodetest.Node, name string, sources ...
 	}
 	n.Must(t, args...)
 	own, err := pki.Load(pki.Files{Certificate: file})
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	return own, file
 }
 
@@ -312,9 +302,7 @@ func TestLimitedCertificates_Slow(t *testing.T) {
 	t.Run("a lent certificate keeps the limit", func(t *testing.T) {
 		admin := pb.NewAdminServiceClient(connectAs(t, n.Address(), own))
 		lent, err := pageapi.Certificate(t.Context(), admin, "", "", time.Hour)
-		if err != nil {
-			t.Fatal(err)
-		}
+		noError(t, err)
 		for source, want := range map[string]codes.Code{"billing": codes.OK, "zanzibar": codes.NotFound} {
 			if text, code := callAny(t, connectAs(t, n.Address(), lent), source, "AdminService/Info", nil); code != want {
 				t.Errorf("%s: %s", source, text)
@@ -350,9 +338,7 @@ func TestLimitedCertificates_Slow(t *testing.T) {
 			}
 		}
 		st, err := pb.NewAdminServiceClient(connectAs(t, n.Address(), own)).Status(t.Context(), &pb.StatusRequest{})
-		if err != nil {
-			t.Fatal(err)
-		}
+		noError(t, err)
 		owners := map[string]string{}
 		for _, l := range st.Leases {
 			if strings.HasPrefix(l.Holder, "through") {
@@ -372,9 +358,7 @@ func TestLimitedCertificates_Slow(t *testing.T) {
 			return count == 3, fmt.Sprint(count, " lines")
 		})
 		ctx, err := pageapi.OnBehalfOf(t.Context(), pki.Known(pki.Reader, "all"))
-		if err != nil {
-			t.Fatal(err)
-		}
+		noError(t, err)
 		if _, err := pb.NewAdminServiceClient(connectAs(t, n.Address(), own)).Info(ctx, &pb.InfoRequest{}); status.Code(err) != codes.PermissionDenied {
 			t.Errorf("a client that names another caller gets %v", err)
 		}

@@ -69,9 +69,7 @@ func TestLocalHistoryOnThreeNodes(t *testing.T) {
 	for range 3 {
 		moments = append(moments, c.churn(t, nodes[1], 1+random.IntN(2)))
 		nodes[0].Kill9()
-		if err := nodes[0].StartAgain(t.Context()); err != nil {
-			t.Fatal(err)
-		}
+		noError(t, nodes[0].StartAgain(t.Context()))
 	}
 	end := c.churn(t, nodes[0], 1)
 	trimmedBeyond(t, nodes[0], moments[3])
@@ -99,13 +97,9 @@ func TestLocalHistoryAndLosses(t *testing.T) {
 	trimmedBeyond(t, n, old)
 	want := recordedDigests(t, n, randtest.New(t), kept, end, 2)
 
-	if err := n.Stop(); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, n.Stop())
 	damageTables(t, randtest.New(t), n)
-	if err := n.StartAgain(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, n.StartAgain(t.Context()))
 	repaired(t, n, want, func() (bool, string) {
 		r := n.Run(t.Context(), "check", "--quiet")
 		return r.Code == 0, fmt.Sprintf("%+v", r)
@@ -126,13 +120,9 @@ func TestLocalHistoryAndLosses(t *testing.T) {
 	})
 	c.compare(t, n, kept)
 
-	if err := n.Stop(); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, n.Stop())
 	n.SetArgs(append([]string{"--segment-blocks", "16"}, append(args, "--store", "file://"+t.TempDir())...)...)
-	if err := n.StartAgain(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, n.StartAgain(t.Context()))
 	if r := n.Run(t.Context(), "backup", "now", "--rebuild"); r.Code == 0 || !strings.Contains(r.Stderr, "shard") {
 		t.Errorf("a rebuild without the kept point: %+v", r)
 	}
@@ -144,9 +134,7 @@ func TestLocalHistoryWithOlderImages(t *testing.T) {
 	t.Parallel()
 	args, c := localHistoryArgs(t), newChurned(t)
 	objects, err := store.Open(t.Context(), args[1])
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	first := newNode(t, append(args, "--shards", "1", "--replicas", "3")...)
 	attach(t, first, c.Server)
 	nodes := []*nodetest.Node{first, joinNode(t, "node2", first, args...), joinNode(t, "node3", first, args...)}
@@ -189,9 +177,7 @@ func TestLocalHistoryWithOlderImages(t *testing.T) {
 	c.compare(t, n, moments[2])
 	follower := joinNode(t, "follower", n, args...)
 	waitReadable(t, follower, moments[3])
-	if err := objects.Delete(t.Context(), images[0].Object); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, objects.Delete(t.Context(), images[0].Object))
 	if r := follower.Run(t.Context(), "verify"); r.Code == 0 || !strings.Contains(r.Stdout+r.Stderr, images[0].Object) {
 		t.Errorf("verify without an image layer: %+v", r)
 	}

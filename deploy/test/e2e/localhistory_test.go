@@ -91,9 +91,7 @@ func TestLocalHistory_Slow(t *testing.T) {
 	n.Kill9()
 	b.args = append(b.args, "--local-history", "1s")
 	n.SetArgs(append([]string{"--segment-blocks", "64"}, b.args...)...)
-	if err := n.StartAgain(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, n.StartAgain(t.Context()))
 	shrunk := func(n *nodetest.Node) {
 		t.Helper()
 		eventually(t, fmt.Sprintf("less than half of %d bytes is on disk", whole.StoreBytes), func() (bool, string) {

@@ -67,9 +67,7 @@ func longRun(t *testing.T, defaultRounds int, scenario func(longRound)) {
 
 func (r longRound) must(err error) {
 	r.Helper()
-	if err != nil {
-		r.Fatal(err)
-	}
+	noError(r.T, err)
 }
 
 func (r longRound) pick(values ...string) string { return values[r.random.IntN(len(values))] }

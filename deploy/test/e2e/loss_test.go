@@ -17,9 +17,7 @@ func TestNodesAreLost_Slow(t *testing.T) {
 		Binary: everpage, Dir: filepath.Join(t.TempDir(), "loss"), Seed: random.Uint64(), Scale: 1, Load: 3 * time.Second, LSNs: 3, Stock: 1, Logf: t.Logf,
 		Args: []string{"--memtable-size", "2000000"},
 	})
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	if r.LSNs < 3 || r.Stock < 1 || r.Commits == 0 || r.LostCommits == 0 {
 		t.Errorf("only %+v", r)
 	}

@@ -17,9 +17,7 @@ import (
 func renewCertificate(t *testing.T, n *nodetest.Node, name, file string) {
 	t.Helper()
 	n.Must(t, "cert", "issue", name, "--role", "reader", "--out", file+".new")
-	if err := os.Rename(file+".new", file); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, os.Rename(file+".new", file))
 }
 
 // A revocation stands in for an expiry, which would need a timer.
@@ -54,18 +52,14 @@ func TestEndpointShowsRenewedCertificate(t *testing.T) {
 		t.Helper()
 		config := &tls.Config{InsecureSkipVerify: true, NextProtos: []string{"postgresql"}}
 		conn, err := tls.DialWithDialer(&net.Dialer{Timeout: patience}, "tcp", endpoint.address(), config)
-		if err != nil {
-			t.Fatal(err)
-		}
+		noError(t, err)
 		defer conn.Close()
 		if got := conn.ConnectionState().PeerCertificates[0].Subject.CommonName; got != name {
 			t.Errorf("the endpoint shows the certificate %q, want %q", got, name)
 		}
 	}
 	wantShown("old")
-	if err := os.Truncate(file, 100); err != nil { // as while it is being written
-		t.Fatal(err)
-	}
+	noError(t, os.Truncate(file, 100)) // as while it is being written
 	wantShown("old")
 	renewCertificate(t, n, "new", file)
 	wantShown("new")

@@ -37,9 +37,7 @@ func TestMetrics_Slow(t *testing.T) {
 	var wanted []string
 	for _, path := range []string{"../../prometheus/alerts.yml", "../../grafana/everpage.json"} {
 		b, err := os.ReadFile(path)
-		if err != nil {
-			t.Fatal(err)
-		}
+		noError(t, err)
 		wanted = append(wanted, regexp.MustCompile(`\b(everpage|process)_[a-z_]+`).FindAllString(string(b), -1)...)
 	}
 	// Only named sources have these; see TestViewsOfTwoSources_Slow.
@@ -73,9 +71,7 @@ func TestMetrics_Slow(t *testing.T) {
 func ask(t *testing.T, address, path string, code int, want string) string {
 	t.Helper()
 	resp, err := http.Get("http://" + address + path)
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	defer resp.Body.Close()
 	b, err := io.ReadAll(resp.Body)
 	if err != nil || resp.StatusCode != code || !strings.Contains(string(b), want) {

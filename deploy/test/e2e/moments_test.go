@@ -30,9 +30,7 @@ func onTerminal(t *testing.T, cmd *exec.Cmd, input, output bool, answer string) 
 	t.Helper()
 	must := func(err error) {
 		t.Helper()
-		if err != nil {
-			t.Fatal(err)
-		}
+		noError(t, err)
 	}
 	master, err := os.OpenFile("/dev/ptmx", os.O_RDWR|unix.O_NOCTTY, 0)
 	must(err)
@@ -155,9 +153,7 @@ func TestWhatPeopleType_Slow(t *testing.T) {
 		var page struct {
 			Items []struct{ Tuple struct{ State string } }
 		}
-		if err := n.JSON(t.Context(), &page, "page", "get", "postgres.public.states", "0", "--lsn", caughtUp(t, n, s).String()); err != nil {
-			t.Fatal(err)
-		}
+		noError(t, n.JSON(t.Context(), &page, "page", "get", "postgres.public.states", "0", "--lsn", caughtUp(t, n, s).String()))
 		var got []string
 		for _, item := range page.Items {
 			got = append(got, item.Tuple.State)

@@ -35,36 +35,26 @@ func TestServerOnAMount_Slow(t *testing.T) {
 	primary := pgtest.New(t, pgtest.Config{Settings: primarySettings(), InitdbArgs: []string{"--data-checksums"}})
 	args := []string{"--segment-blocks", "64", "--shards", "4", "--replicas", "2"}
 	c, err := nodetest.StartCluster(ctx, 2, nodetest.Config{Binary: everpage, Data: t.TempDir(), Args: args}, nil)
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	t.Cleanup(func() { c.Close() })
 	n := c.Nodes[0]
 	attach(t, n, primary)
-	if err := c.Settled(ctx, 8); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, c.Settled(ctx, 8))
 	primary.MustSQL(t, "postgres", "create database bench", "create table cold as select g a, repeat('x', 1000) b from generate_series(1, 5000) g")
 	bench(t, primary, "-i", "-s", "3", "-q", "bench")
 	bench(t, primary, "-n", "-c", "2", "-t", "200", "bench")
 	at := caughtUp(t, n, primary)
-	if err := c.Readable(ctx, at); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, c.Readable(ctx, at))
 	bench(t, primary, "-n", "-c", "2", "-t", "200", "bench") // the clone must not see it
 
 	m := newMounted(t, n, c.Addresses(), primary, at)
 	settings := map[string]string{"fsync": "on", "checkpoint_timeout": "30s", "autovacuum": "off"}
 	began := time.Now()
 	s, err := pgtest.Open(ctx, m.Mountpoint, pgtest.Config{Dir: t.TempDir(), Settings: settings})
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	pgtest.CloseWith(t, s)
 	t.Logf("the server answered after %s", time.Since(began))
-	if err := restoretest.NoRecovery(s); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, restoretest.NoRecovery(s))
 	c.Nodes[1].Kill9() // nobody notices
 	balanced(t, s, 400)
 	bench(t, s, "-n", "-c", "2", "-t", "200", "bench")
@@ -72,19 +62,13 @@ func TestServerOnAMount_Slow(t *testing.T) {
 	bench(t, s, "-n", "-c", "2", "-t", "100", "bench")
 
 	m.kill(t)
-	if err := s.Kill9(ctx); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, s.Kill9(ctx))
 	n.Kill9()
 	m.start(t) // it needs no node
-	if err := errors.Join(n.StartAgain(ctx), s.StartAgain(ctx)); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, errors.Join(n.StartAgain(ctx), s.StartAgain(ctx)))
 	n.Kill9()
 	sqlError(t, s, "58030", "select sum(length(b)) from cold")
-	if err := n.StartAgain(ctx); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, n.StartAgain(ctx))
 	s.MustSQL(t, "postgres", "select sum(length(b)) from cold")
 	balanced(t, s, 1000)
 	if out, err := s.Amcheck(ctx); err != nil || out != "" {
@@ -95,22 +79,14 @@ func TestServerOnAMount_Slow(t *testing.T) {
 
 	m.hydrate(t)
 	n.Kill9()
-	if err := s.Stop(ctx, pgtest.Fast); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, s.Stop(ctx, pgtest.Fast))
 	m.stop(t)
-	if err := s.Close(); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, s.Close())
 	s, err = pgtest.Open(ctx, m.Overlay, pgtest.Config{Dir: t.TempDir(), Settings: settings})
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	pgtest.CloseWith(t, s)
 	balanced(t, s, 1200)
-	if err := s.Stop(ctx, pgtest.Fast); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, s.Stop(ctx, pgtest.Fast))
 	if out, err := s.Client(ctx, "pg_checksums", "--check", "-D", m.Overlay); err != nil {
 		t.Errorf("pg_checksums: %v: %s", err, out)
 	}
@@ -152,31 +128,23 @@ func newMounted(t *testing.T, n *nodetest.Node, servers string, primary *pgtest.
 	t.Helper()
 	dir := t.TempDir()
 	disk := filepath.Join(dir, "disk")
-	if err := errors.Join(os.Mkdir(disk, 0o755), unix.Mount("tmpfs", disk, "tmpfs", 0, "size=600m")); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, errors.Join(os.Mkdir(disk, 0o755), unix.Mount("tmpfs", disk, "tmpfs", 0, "size=600m")))
 	t.Cleanup(func() {
 		if err := unix.Unmount(disk, unix.MNT_DETACH); err != nil {
 			t.Error(err)
 		}
 	})
 	info, err := os.Stat(primary.DataDir())
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	owner := info.Sys().(*syscall.Stat_t)
 	m := &mounted{Options: fusefs.Options{Overlay: filepath.Join(disk, "overlay"), Mountpoint: filepath.Join(dir, "data"), Owner: int(owner.Uid), Group: int(owner.Gid)}}
-	if err := os.Mkdir(m.Mountpoint, 0o755); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, os.Mkdir(m.Mountpoint, 0o755))
 	began := time.Now()
 	tree, from := planned(t, n, at)
 	from.Servers = strings.Split(servers, ",")
 	described := time.Since(began)
 	account := &datadir.Owner{UID: m.Owner, GID: m.Group}
-	if err := overlay.Create(t.Context(), tree, from, m.Overlay, account); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, overlay.Create(t.Context(), tree, from, m.Overlay, account))
 	created := time.Since(began)
 	m.start(t)
 	t.Logf("described after %s, created after %s, mounted after %s", described, created, time.Since(began))
@@ -190,25 +158,15 @@ func planned(t *testing.T, n *nodetest.Node, at pg.LSN) (*datadir.Tree, overlay.
 	defer cancel()
 	client := newClient(t, n)
 	src, err := client.Snapshot(ctx, pageapi.Position{LSN: at})
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	admin, _, err := client.Admin(ctx)
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	tail, err := client.Tail(ctx, src)
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	reserved, err := admin.ReserveTimeline(ctx, &pb.ReserveTimelineRequest{Branch: src.Position().Branch, ForkLsn: uint64(tail.End)})
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	tree, err := datadir.Plan(ctx, src, datadir.Options{At: at, Timeline: reserved.Timeline, Parents: src.History(), Reason: "mounted", Now: time.Now(), WAL: tail})
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	return tree, overlay.Origin{Branch: src.Position().Branch}
 }
 
@@ -221,9 +179,7 @@ func (m *mounted) start(t *testing.T) {
 	if err == nil {
 		err = m.process.Start()
 	}
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	process := m.process
 	t.Cleanup(func() {
 		_ = process.Process.Kill()
@@ -252,9 +208,7 @@ func (m *mounted) expect(t *testing.T, want string) {
 // hydrate has the process make all pages local.
 func (m *mounted) hydrate(t *testing.T) {
 	t.Helper()
-	if err := m.process.Process.Signal(syscall.SIGUSR1); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, m.process.Process.Signal(syscall.SIGUSR1))
 	m.expect(t, "hydrated\n")
 }
 
@@ -263,18 +217,12 @@ func (m *mounted) kill(t *testing.T) {
 	t.Helper()
 	_ = m.process.Process.Kill()
 	_ = m.process.Wait()
-	if err := fusefs.Abort(m.Mountpoint); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, fusefs.Abort(m.Mountpoint))
 }
 
 // stop unmounts the directory cleanly.
 func (m *mounted) stop(t *testing.T) {
 	t.Helper()
-	if err := m.process.Process.Signal(syscall.SIGTERM); err != nil {
-		t.Fatal(err)
-	}
-	if err := m.process.Wait(); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, m.process.Process.Signal(syscall.SIGTERM))
+	noError(t, m.process.Wait())
 }

@@ -18,18 +18,14 @@ import (
 
 func reportMount(t *testing.T, n *nodetest.Node, m pageapi.Mount) {
 	t.Helper()
-	if err := newClient(t, n).ReportMount(t.Context(), m); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, newClient(t, n).ReportMount(t.Context(), m))
 }
 
 func awaitMountStored(t *testing.T, n *nodetest.Node, m pageapi.Mount) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
-	if err := newClient(t, n).AwaitMountStored(ctx, m); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, newClient(t, n).AwaitMountStored(ctx, m))
 }
 
 // sameMountedPages waits until all pages at an LSN can be read, and compares them with a digest unless that is 0.
@@ -80,9 +76,7 @@ func TestMountLeaseOfALostPrimary_Slow(t *testing.T) {
 	n.Must(t, "backup", "now")
 	s.MustSQL(t, "postgres", "create table t as select i, repeat('t', 200) v from generate_series(1, 2000) i")
 	at := caughtUp(t, n, s)
-	if err := s.Kill9(ctx); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, s.Kill9(ctx))
 	m := pageapi.Mount{ID: "m", Holder: "/srv/pg on db1", Role: pageapi.MountPrimary, Pos: pageapi.Position{Branch: 1, LSN: at}, RemoteBytes: 750, TotalBytes: 1000}
 	reportMount(t, n, m)
 	awaitMountStored(t, n, m)
@@ -155,12 +149,8 @@ func TestMountLeaseFollowsAFailover_Slow(t *testing.T) {
 	if err := c.AwaitMountStored(ctx, m); !errors.Is(err, pageapi.ErrNoObjectStore) {
 		t.Errorf("without an object store: %v", err)
 	}
-	if err := p.standby.WaitReplayed(ctx, flushed(t, p.primary).String()); err != nil {
-		t.Fatal(err)
-	}
-	if err := p.primary.Kill9(ctx); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, p.standby.WaitReplayed(ctx, flushed(t, p.primary).String()))
+	noError(t, p.primary.Kill9(ctx))
 	p.promote()
 	onBranch(t, n, 2, 2)
 	awaitDoctorText(t, n, "commits waited for the nodes on the previous primary")
@@ -188,9 +178,7 @@ func TestMountLeaseFollowsAFailover_Slow(t *testing.T) {
 		if out := n.Must(t, "status"); strings.Contains(out, "db2 depends on the nodes") != listed {
 			t.Errorf("listed is not %t:\n%s", listed, out)
 		}
-		if err := c.ReleaseMount(ctx, m); err != nil {
-			t.Fatal(err)
-		}
+		noError(t, c.ReleaseMount(ctx, m))
 	}
 
 	n.Must(t, "branch", "create", "dev")
@@ -198,13 +186,9 @@ func TestMountLeaseFollowsAFailover_Slow(t *testing.T) {
 	branch.UseSource("dev")
 	for _, action := range []string{"reset", "rm"} {
 		tip, err := branch.Resolve(ctx, pageapi.Target{})
-		if err != nil {
-			t.Fatal(err)
-		}
+		noError(t, err)
 		m.Pos = pageapi.Position{Branch: tip.Branch, LSN: tip.LSN}
-		if err := branch.ReportMount(ctx, m); err != nil {
-			t.Fatal(err)
-		}
+		noError(t, branch.ReportMount(ctx, m))
 		refused(t, n, 1, []string{m.Holder}, "branch", action, "dev")
 		n.Must(t, "branch", action, "dev", "--abandon-mounts")
 	}
@@ -230,9 +214,7 @@ func TestRequireLatest_Slow(t *testing.T) {
 	s.MustSQL(t, "postgres", "create table last (i int)")
 	last := caughtUp(t, nodes[2], s)
 	nodes[2].Kill9()
-	if err := syscall.Kill(s.Pid(), syscall.SIGSTOP); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, syscall.Kill(s.Pid(), syscall.SIGSTOP))
 	defer syscall.Kill(s.Pid(), syscall.SIGCONT)
 	resolve := func() error {
 		began := time.Now()
@@ -243,9 +225,7 @@ func TestRequireLatest_Slow(t *testing.T) {
 		}
 		return err
 	}
-	if err := errors.Join(nodes[0].StartAgain(ctx), nodes[1].StartAgain(ctx)); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, errors.Join(nodes[0].StartAgain(ctx), nodes[1].StartAgain(ctx)))
 	var refusal string
 	eventually(t, "the refusal names the node", func() (bool, string) {
 		err := resolve()
@@ -254,9 +234,7 @@ func TestRequireLatest_Slow(t *testing.T) {
 	})
 	_, suggested, _ := strings.Cut(refusal, "--lsn ")
 	nodes[0].Must(t, "lsn", "--lsn", strings.Fields(suggested)[0])
-	if err := nodes[2].StartAgain(ctx); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, nodes[2].StartAgain(ctx))
 	for range 2 { // while the node starts, and afterwards
 		eventually(t, "the latest state is known", func() (bool, string) {
 			err := resolve()

@@ -64,9 +64,7 @@ func testRelFind(t *testing.T, major int) {
 	elsewhere := in("once", "create table orders as select 7 i")
 	s.MustSQL(t, "postgres", "alter database once rename to gone")
 	before, err := strconv.Atoi(s.MustSQL(t, "postgres", "select txid_current()")[0][0])
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	s.MustSQL(t, "postgres", "drop database gone", "vacuum full pg_database", "vacuum pg_class")
 	caughtUp(t, n, s)
 
@@ -82,9 +80,7 @@ func testRelFind(t *testing.T, major int) {
 		{"postgres.public.orders table, renamed by " + renamed + " postgres.public.orders_2025", 1},
 	}
 	var found []foundName
-	if err := n.JSON(t.Context(), &found, "rel", "find", "orders"); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, n.JSON(t.Context(), &found, "rel", "find", "orders"))
 	if len(found) != len(want) {
 		t.Fatalf("%d relations were called orders, want %d: %v", len(found), len(want), found)
 	}
@@ -139,9 +135,7 @@ func TestRelFindAcrossAFailover_Slow(t *testing.T) {
 	p.cut()
 	old := p.primary
 	p.promote()
-	if err := old.Stop(t.Context(), pgtest.Fast); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, old.Stop(t.Context(), pgtest.Fast))
 	onBranch(t, n, 2, 2)
 	p.primary.MustSQL(t, "postgres", "drop table later", "vacuum pg_class")
 	caughtUp(t, n, p.primary)

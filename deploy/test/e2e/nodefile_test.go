@@ -22,9 +22,7 @@ func TestPasswordIsRotated_Slow(t *testing.T) {
 	dir := t.TempDir()
 	write := func(name, content string) string {
 		file := filepath.Join(dir, name)
-		if err := os.WriteFile(file, []byte(content), 0o600); err != nil {
-			t.Fatal(err)
-		}
+		noError(t, os.WriteFile(file, []byte(content), 0o600))
 		return file
 	}
 	settings := func(node string) []string {
@@ -82,9 +80,7 @@ func TestPasswordIsRotated_Slow(t *testing.T) {
 func TestUnusedKeysAreNamed(t *testing.T) {
 	t.Parallel()
 	file := filepath.Join(t.TempDir(), "everpage.yaml")
-	if err := os.WriteFile(file, []byte("daily: 30\nmonthly: 12\n"), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, os.WriteFile(file, []byte("daily: 30\nmonthly: 12\n"), 0o600))
 	n := newNode(t, "--config", file)
 	if !regexp.MustCompile(`WARN .*daily, monthly`).MatchString(n.Log()) {
 		t.Errorf("the log does not name the keys:\n%s", n.Log())

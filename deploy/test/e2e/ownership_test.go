@@ -33,9 +33,7 @@ func backupObjects(t *testing.T, dir string) (names []string) {
 		}
 		return nil
 	})
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	return names
 }
 
@@ -70,12 +68,8 @@ func TestNodeSetBack_Slow(t *testing.T) {
 	n.Must(t, "backup", "now")
 	n.Kill9()
 	snapshot := nodetest.Config{Binary: everpage, Data: filepath.Join(t.TempDir(), "snapshot"), Args: args}
-	if err := os.CopyFS(snapshot.Data, os.DirFS(n.Data())); err != nil {
-		t.Fatal(err)
-	}
-	if err := n.StartAgain(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, os.CopyFS(snapshot.Data, os.DirFS(n.Data())))
+	noError(t, n.StartAgain(t.Context()))
 	s.MustSQL(t, "postgres", "create table t as select generate_series(1, 1000) i")
 	n.Must(t, "keep", "add", "audit", caughtUp(t, n, s).String())
 	n.Must(t, "backup", "now")
@@ -85,14 +79,10 @@ func TestNodeSetBack_Slow(t *testing.T) {
 	refusesToStart(t, snapshot, "the object store is newer than this cluster's state")
 
 	// It finds out later if the store is away at its start.
-	if err := os.Rename(objects, objects+".away"); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, os.Rename(objects, objects+".away"))
 	late := nodetest.New(t, snapshot)
 	caughtUp(t, late, s)
-	if err := os.Rename(objects+".away", objects); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, os.Rename(objects+".away", objects))
 	eventually(t, "the outdated node stops", func() (bool, string) {
 		return strings.Contains(late.Log(), "everpage: the object store is newer"), ""
 	})
@@ -117,9 +107,7 @@ func TestNodeSetBack_Slow(t *testing.T) {
 func readOnlyURL(t *testing.T, bucket string) string {
 	location, endpoint, _ := strings.Cut(bucket, "?endpoint=")
 	target, err := url.Parse(endpoint)
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	proxy := httputil.NewSingleHostReverseProxy(target)
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.Method == http.MethodGet || r.Method == http.MethodHead {
@@ -189,9 +177,7 @@ func TestDrill_Slow(t *testing.T) {
 
 	countConnections := func() int {
 		log, err := os.ReadFile(s.LogFile())
-		if err != nil {
-			t.Fatal(err)
-		}
+		noError(t, err)
 		return strings.Count(string(log), "connection received: host=127.0.0.1") // a restore tries sockets to find a free port
 	}
 	s.MustSQL(t, "postgres", "select 1") // the owner's last connection is logged by then
@@ -236,9 +222,7 @@ func TestFencedCluster_Slow(t *testing.T) {
 
 	elsewhere := "file://" + t.TempDir()
 	n.SetArgs("--store", elsewhere)
-	if err := n.StartAgain(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, n.StartAgain(t.Context()))
 	n.Must(t, "backup", "now", "--rebuild")
 	n.Must(t, "verify")
 	n.Kill9()

@@ -51,9 +51,7 @@ func TestPageGetShowsWhatPageinspectShows(t *testing.T) {
 	rel := s.MustSQL(t, "postgres", "select pg_relation_filepath('shown')")[0][0]
 
 	var ours shownPage
-	if err := n.JSON(t.Context(), &ours, "page", "get", rel, "0", "--lsn", at.String()); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, n.JSON(t.Context(), &ours, "page", "get", rel, "0", "--lsn", at.String()))
 	var header []string
 	for _, v := range s.MustSQL(t, "postgres", "select lsn, lower, upper, special, pagesize, version from page_header(get_raw_page('shown', 0))") {
 		header = v
@@ -87,9 +85,7 @@ func TestPageGetShowsWhatPageinspectShows(t *testing.T) {
 		Kind   string
 		Record string
 	}
-	if err := json.Unmarshal([]byte(n.Must(t, "page", "history", rel, "0", "-o", "json")), &history); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, json.Unmarshal([]byte(n.Must(t, "page", "history", rel, "0", "-o", "json")), &history))
 	seen := map[string]bool{}
 	for i, v := range history {
 		seen[v.Record] = true
@@ -124,22 +120,16 @@ func TestASlotThatIsLeftBehindIsToldAndDroppedLater_Slow(t *testing.T) {
 	t.Parallel()
 	s, n := newPrimary(t), newNode(t)
 	attach(t, n, s)
-	if err := s.Stop(t.Context(), pgtest.Fast); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, s.Stop(t.Context(), pgtest.Fast))
 	if out := n.Must(t, "detach"); !strings.Contains(out, "pg_drop_replication_slot") {
 		t.Errorf("detach doesn't print the SQL that drops the slot:\n%s", out)
 	}
 	n.Kill9()
-	if err := n.StartAgain(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, n.StartAgain(t.Context()))
 	if f, err := n.Status(t.Context()); err != nil || !strings.Contains(strings.Join(f.Warnings, "\n"), slotName) {
 		t.Errorf("status doesn't warn of the slot: %q, %v", f.Warnings, err)
 	}
-	if err := s.StartAgain(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, s.StartAgain(t.Context()))
 	if out := n.Must(t, "detach"); !strings.Contains(out, "dropped slot "+slotName) {
 		t.Errorf("the second detach doesn't drop the slot:\n%s", out)
 	}

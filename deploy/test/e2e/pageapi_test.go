@@ -21,9 +21,7 @@ import (
 func pageAPIBlock(t *testing.T, containing string) string {
 	t.Helper()
 	page, err := os.ReadFile("../../../docs/reference/page-api.md")
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	for _, m := range regexp.MustCompile("(?ms)^```\\w+\n(.*?)^```$").FindAllStringSubmatch(string(page), -1) {
 		if strings.Contains(m[1], containing) {
 			return m[1]
@@ -47,9 +45,7 @@ func writeForeignCertificate(t *testing.T, cert, ca string) {
 	t.Helper()
 	check := func(err error) {
 		t.Helper()
-		if err != nil {
-			t.Fatal(err)
-		}
+		noError(t, err)
 	}
 	authority, err := pki.NewAuthority("main", time.Now())
 	check(err)
@@ -106,9 +102,7 @@ func TestPageAPIClients_Slow(t *testing.T) {
 
 	dir := t.TempDir()
 	checkout, err := filepath.Abs("../../..")
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	cert, foreignCert, foreignCA := filepath.Join(dir, "app.pem"), filepath.Join(dir, "foreign.pem"), filepath.Join(dir, "foreign-ca.pem")
 	n.Must(t, "cert", "issue", "app", "--role", "reader", "--out", cert)
 	writeForeignCertificate(t, foreignCert, foreignCA)
@@ -132,9 +126,7 @@ func TestPageAPIClients_Slow(t *testing.T) {
 			os.Mkdir(module, 0o755),
 			os.WriteFile(filepath.Join(module, "main.go"), []byte(pageAPIBlock(t, "package main")), 0o644),
 		} {
-			if err != nil {
-				t.Fatal(err)
-			}
+			noError(t, err)
 		}
 		if _, stderr, err := runPageClient(t, module, "bash", "-ec", pageAPIBlock(t, "go mod init")); err != nil {
 			t.Fatalf("the program does not build: %v\n%s", err, stderr)

@@ -21,9 +21,7 @@ type listedVersion struct {
 // readVersions lists the versions of a table's first page, and reads the newest and the oldest ones.
 func readVersions(t *testing.T, n *nodetest.Node, table, branch string, target ...string) (versions []listedVersion) {
 	t.Helper()
-	if err := n.JSON(t.Context(), &versions, slices.Concat([]string{"page", "history", table, "0", "--branch", branch}, target)...); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, n.JSON(t.Context(), &versions, slices.Concat([]string{"page", "history", table, "0", "--branch", branch}, target)...))
 	for i, v := range versions {
 		if i == 0 || i >= len(versions)-2 {
 			n.Must(t, "page", "get", table, "0", "--branch", branch, "--lsn", v.LSN.String())
@@ -54,9 +52,7 @@ func TestListedVersionsCanBeRead_Slow(t *testing.T) {
 	})
 	n.Must(t, "attach", p.conninfo(), "--wait", "--quiet")
 	sql("insert into log values (0)")
-	if err := load.Wait(); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, load.Wait())
 	before := caughtUp(t, n, p.primary)
 	wantOneVersion(t, readVersions(t, n, "quiet", "main"), "import")
 	readVersions(t, n, "busy", "main")
@@ -71,9 +67,7 @@ func TestListedVersionsCanBeRead_Slow(t *testing.T) {
 
 	p.cut()
 	p.promote()
-	if err := p.standby.Stop(t.Context(), pgtest.Fast); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, p.standby.Stop(t.Context(), pgtest.Fast))
 	sql("insert into late values (4)")
 	end := caughtUp(t, n, p.primary)
 	wantOneVersion(t, readVersions(t, n, "quiet", "main"), "import")
@@ -100,9 +94,7 @@ func TestListedVersionsCanBeRead_Slow(t *testing.T) {
 				Oldest  pg.LSN `json:"oldest_lsn"`
 			}
 		}
-		if err := n.JSON(t.Context(), &retention, "retention", "show"); err != nil {
-			t.Fatal(err)
-		}
+		noError(t, n.JSON(t.Context(), &retention, "retention", "show"))
 		rests := true
 		for _, b := range retention.Branches {
 			rests = rests && b.Planned <= b.Oldest

@@ -80,9 +80,7 @@ type partialCopies struct {
 func newPartialCopies(t *testing.T, n *nodetest.Node, s *pgtest.Server, through []string) *partialCopies {
 	t.Helper()
 	client, err := n.Client()
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	t.Cleanup(func() { client.Close() })
 	p := &partialCopies{cloneOwner: newCloneOwner(t, n, s, nil, through...), primary: s, at: pageapi.Position{LSN: caughtUp(t, n, s)}}
 	home := clone.Home(p.home)
@@ -122,18 +120,14 @@ func (p *partialCopies) readsWhatIsNeeded(t *testing.T) {
 		}
 		waitLeases(t, p.node, 1)
 	})
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	waitLeases(t, p.node, 0)
 }
 
 func (p *partialCopies) failsWithoutNodes(t *testing.T) {
 	err := p.once(t, func(_, uri string) {
 		conn, err := pgconn.Connect(t.Context(), uri)
-		if err != nil {
-			t.Fatal(err)
-		}
+		noError(t, err)
 		defer conn.Close(t.Context())
 		// Afterwards the function lacks no catalog, and only its table.
 		const prepare = `begin; alter table hidden rename to aside; create table hidden (id int); select swallow(); rollback`
@@ -166,9 +160,7 @@ func TestPartialCopies_Slow(t *testing.T) {
 		})
 	}
 	self, err := os.Executable()
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	for name, number := range map[string]int{"seccomp": unix.SYS_SECCOMP, "process_vm_readv": unix.SYS_PROCESS_VM_READV} {
 		t.Run("all is copied without "+name, func(t *testing.T) {
 			p := newPartialCopies(t, n, s, slices.Concat(unprivileged, []string{self, denyArg, fmt.Sprint(number)}))

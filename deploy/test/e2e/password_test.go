@@ -38,9 +38,7 @@ func TestRecoveredWithoutPassword(t *testing.T) {
 		t.Fatalf("doctor has no command for the recorded primary:\n%s", report)
 	}
 	file := filepath.Join(t.TempDir(), "password")
-	if err := os.WriteFile(file, []byte("right"), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, os.WriteFile(file, []byte("right"), 0o600))
 	if out := n.Must(t, "attach", remedy[1], "--source", "default", "--password-file", file); strings.Contains(out, "import") {
 		t.Errorf("attach announces an import: %s", out)
 	}

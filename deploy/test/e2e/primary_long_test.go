@@ -89,13 +89,9 @@ func TestPrimaryCommitsAtRandom(t *testing.T) {
 			want(t, s.URI("postgres"), slotNames, "")
 			continue
 		}
-		if err := s.Stop(t.Context(), pgtest.Fast); err != nil {
-			t.Fatal(err)
-		}
+		noError(t, s.Stop(t.Context(), pgtest.Fast))
 		out := home.Source(sources[i]).Must(t, "detach")
-		if err := s.StartAgain(t.Context()); err != nil {
-			t.Fatal(err)
-		}
+		noError(t, s.StartAgain(t.Context()))
 		for _, text := range append(strings.Fields(s.MustSQL(t, "postgres", slotNames)[0][0]), fmt.Sprint(s.Port())) {
 			if !strings.Contains(out, text) {
 				t.Errorf("detach does not name %s:\n%s", text, out)
@@ -112,9 +108,7 @@ func TestPrimaryFaultsAreDiagnosed(t *testing.T) {
 	s, gone, n := newPrimary(t, map[string]string{"wal_sender_timeout": "0"}), newPrimary(t), newNode(t, args...)
 	attachUnprivileged(t, n, s)
 	attach(t, n.Source("gone"), gone)
-	if err := gone.Stop(t.Context(), pgtest.Fast); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, gone.Stop(t.Context(), pgtest.Fast))
 	n.Must(t, "source", "rm", "gone", "--yes")
 	setSynchronous(t, s, "node2")
 	diagnosed(t, n, "primary", "commits on the primary are waiting")
@@ -127,17 +121,13 @@ func TestPrimaryFaultsAreDiagnosed(t *testing.T) {
 	healthy(t, n, "once the standby streams and the server is forgotten")
 
 	// A paused standby stays connected, and the cluster has no leader.
-	if err := second.Signal(syscall.SIGSTOP); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, second.Signal(syscall.SIGSTOP))
 	defer second.Signal(syscall.SIGCONT)
 	s.MustSQL(t, "postgres", "set synchronous_commit = local", "select lo_create(0)")
 	if f := diagnosed(t, n, "primary", "commits on the primary are waiting"); !strings.Contains(f.Cause, "acknowledged by node2") {
 		t.Errorf("%+v", f)
 	}
-	if err := second.Signal(syscall.SIGCONT); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, second.Signal(syscall.SIGCONT))
 	healthy(t, n, "once the standby goes on")
 }
 
@@ -148,9 +138,7 @@ func TestPrimaryFaultsBehindProxy(t *testing.T) {
 	var backend atomic.Pointer[pgtest.Server]
 	backend.Store(p.primary)
 	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	defer l.Close()
 	go func() {
 		relay := func(to, from net.Conn) { _, _ = io.Copy(to, from); to.Close() }
@@ -165,9 +153,7 @@ func TestPrimaryFaultsBehindProxy(t *testing.T) {
 	}()
 	n.Must(t, "attach", "postgres://postgres@"+l.Addr().String()+"/postgres", "--source", "shop", "--wait", "--quiet")
 	caughtUp(t, n, p.primary)
-	if err := p.primary.Stop(t.Context(), pgtest.Fast); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, p.primary.Stop(t.Context(), pgtest.Fast))
 	p.promote()
 	backend.Store(p.primary)
 	if f := diagnosed(t, n, "slots", "no longer needed"); !strings.Contains(f.Cause, fmt.Sprint("port ", p.standby.Port())) {

@@ -82,9 +82,7 @@ func TestHoldSlotIsNotInTheWay_Slow(t *testing.T) {
 	s.MustSQL(t, "template1", "create database copy template postgres")
 	n.Kill9()
 	n.SetArgs("--shards", "2")
-	if err := n.StartAgain(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, n.StartAgain(t.Context()))
 	waitValue(t, s, slotNames, "everpage_main_foreign "+slotName)
 }
 
@@ -95,27 +93,19 @@ func TestSlotsAfterSwitchover_Slow(t *testing.T) {
 	p, n := newPair(t, 15, nil), newNode(t, "--slot-grace", "2s")
 	n.Must(t, "attach", p.conninfo(), "--wait", "--quiet")
 	old := p.primary
-	if err := old.Stop(t.Context(), pgtest.Fast); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, old.Stop(t.Context(), pgtest.Fast))
 	p.promote()
 	caughtUp(t, n, p.primary)
 	refused(t, n, 3, []string{"no slots remain"}, "cluster", "forget-server", fmt.Sprint("127.0.0.1:", p.primary.Port()))
 	n.Kill9()
-	if err := n.StartAgain(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, n.StartAgain(t.Context()))
 	if out := n.Must(t, "detach"); !strings.Contains(out, fmt.Sprint(slotName, " on 127.0.0.1:", old.Port())) {
 		t.Errorf("detach does not name the old primary:\n%s", out)
 	}
 	want(t, p.primary.URI("postgres"), slotNames, "")
 	attach(t, n, p.primary)
-	if err := old.MakeStandby(); err != nil {
-		t.Fatal(err)
-	}
-	if err := old.StartAgain(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, old.MakeStandby())
+	noError(t, old.StartAgain(t.Context()))
 	waitValue(t, old, slotNames, "")
 	want(t, p.primary.URI("postgres"), slotNames, slotName)
 }

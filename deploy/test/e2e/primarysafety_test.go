@@ -20,9 +20,7 @@ func TestBranchExec(t *testing.T) {
 	d := newEndpoint(t, n)
 	dev := d.branch(n, "create", "dev")
 	bin, err := pgtest.Fetch(t.Context(), pgtest.DefaultMajor)
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	psql := filepath.Join(bin, "psql")
 	services := scriptFile(t, fmt.Sprintf("[primary]\nhost=127.0.0.1\nport=%d\nuser=postgres\ndbname=shop\n", s.Port()))
 	env := append(os.Environ(), "PGSERVICEFILE="+services, "PGSERVICE=primary", "PGHOSTADDR=127.0.0.1", "PGHOST=127.0.0.1",
@@ -60,9 +58,7 @@ func TestFollowedCloneIsNotRemoved_Slow(t *testing.T) {
 	caughtUp(t, n, s)
 	h := newCloneHome(t, n)
 	c := h.create(t, "spare", "--standby")
-	if err := s.Kill9(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, s.Kill9(t.Context()))
 	mustQuery(t, c.URI, "select pg_promote()")
 	n.Must(t, "attach", c.URI, "--wait", "--quiet")
 	mustQuery(t, c.URI, "insert into orders values (1)")

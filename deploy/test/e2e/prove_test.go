@@ -44,9 +44,7 @@ func TestProve_Slow(t *testing.T) {
 	told := func() {
 		t.Helper()
 		info.Proof.Failure = ""
-		if err := n.JSON(t.Context(), &info, "info"); err != nil {
-			t.Fatal(err)
-		}
+		noError(t, n.JSON(t.Context(), &info, "info"))
 	}
 
 	v := prove(0, "--database", "shop", "--query", "select count(*) >= 0 from pg_class")
@@ -114,16 +112,12 @@ func TestProveOtherMajors_Slow(t *testing.T) {
 			s.MustSQL(t, "postgres", "begin", "lock locked", "insert into locked values (2)", "prepare transaction 'open'")
 			at := caughtUp(t, n, s).String()
 			bin, err := pgtest.Fetch(t.Context(), int(major))
-			if err != nil {
-				t.Fatal(err)
-			}
+			noError(t, err)
 			var v struct {
 				Relations         int
 				Skipped, Failures []string
 			}
-			if err := n.JSON(t.Context(), &v, "prove", "--clones", newCloneHome(t, n).Dir, "--pg-bin", bin, "--lsn", at); err != nil {
-				t.Fatal(err)
-			}
+			noError(t, n.JSON(t.Context(), &v, "prove", "--clones", newCloneHome(t, n).Dir, "--pg-bin", bin, "--lsn", at))
 			if v.Relations < 100 || len(v.Failures) > 0 || len(v.Skipped) > 0 {
 				t.Errorf("%+v", v)
 			}

@@ -30,9 +30,7 @@ func startReading(t *testing.T, nodes []*nodetest.Node, paths []string, at pg.LS
 		addresses = append(addresses, n.Address())
 	}
 	c, err := pageapi.NewClient(addresses)
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	ctx, stop := context.WithCancel(t.Context())
 	r := &reading{stop: stop}
 	blocks := []pg.BlockNumber{0, 7, 17, 25, 40, 55}

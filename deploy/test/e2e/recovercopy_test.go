@@ -46,9 +46,7 @@ func TestRecoveryFromACopyLeavesThePrimaryAlone_Slow(t *testing.T) {
 	live.Must(t, "backup", "now")
 	live.Must(t, "backup", "copy", "file://"+second)
 	for _, kind := range []string{"root", "manifests", "layers", "wal"} {
-		if err := os.CopyFS(filepath.Join(plain, kind), os.DirFS(filepath.Join(original, kind))); err != nil {
-			t.Fatal(err)
-		}
+		noError(t, os.CopyFS(filepath.Join(plain, kind), os.DirFS(filepath.Join(original, kind))))
 	}
 	slots := func(where string) string {
 		return s.MustSQL(t, "postgres", "select coalesce(string_agg(slot_name, ' ' order by slot_name), '') from pg_replication_slots where "+where)[0][0]
@@ -87,9 +85,7 @@ func TestNodeJoinsDespiteADamagedLayer_Slow(t *testing.T) {
 
 	n = newNode(t, append(args, "--recover")...)
 	joined := joinNode(t, "joined", n, args...)
-	if err := (&nodetest.Cluster{Nodes: []*nodetest.Node{n, joined}}).Settled(t.Context(), 2*2); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, (&nodetest.Cluster{Nodes: []*nodetest.Node{n, joined}}).Settled(t.Context(), 2*2))
 	diagnosed(t, n, "archive", "the backup is damaged")
 
 	corruptFiles(t, base) // which flips the bits back

@@ -32,15 +32,11 @@ func TestRecoveryOverDamagedObjects_Slow(t *testing.T) {
 	digests := map[pg.LSN]uint64{}
 	for _, at := range []pg.LSN{uploaded, early, last} {
 		sum, _, err := n.Digest(t.Context(), at)
-		if err != nil {
-			t.Fatal(err)
-		}
+		noError(t, err)
 		digests[at] = sum
 	}
 	n.Kill9()
-	if err := s.Stop(t.Context(), pgtest.Fast); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, s.Stop(t.Context(), pgtest.Fast))
 
 	objects := func(kind string) []string { return objectFiles(t, filepath.Join(intact, kind)) }
 	segment := func(at pg.LSN) []string {
@@ -49,9 +45,7 @@ func TestRecoveryOverDamagedObjects_Slow(t *testing.T) {
 	// recovered damages some objects in a copy of the store, recovers from it, and compares the pages at an LSN.
 	recovered := func(t *testing.T, damage func(*testing.T, ...string), paths []string, at pg.LSN) *nodetest.Node {
 		dir := t.TempDir()
-		if err := os.CopyFS(dir, os.DirFS(intact)); err != nil {
-			t.Fatal(err)
-		}
+		noError(t, os.CopyFS(dir, os.DirFS(intact)))
 		for _, path := range paths {
 			damage(t, dir+strings.TrimPrefix(path, intact))
 		}
@@ -90,23 +84,17 @@ func TestRecoveryOverDamagedObjects_Slow(t *testing.T) {
 		if r := n.Run(t.Context(), "verify"); r.Code != 6 || !strings.Contains(r.Stdout+r.Stderr, "create the empty file "+consent) {
 			t.Errorf("verify: exit code %d\n%s%s", r.Code, r.Stdout, r.Stderr)
 		}
-		if err := os.WriteFile(consent, nil, 0o600); err != nil {
-			t.Fatal(err)
-		}
+		noError(t, os.WriteFile(consent, nil, 0o600))
 		whole(t, n)
 		n.Must(t, "backup", "copy", second)
 	})
 	t.Run("one segment", func(t *testing.T) {
 		n := recovered(t, corruptFiles, segment(early+1<<20), early)
 		n.Kill9()
-		if err := n.StartAgain(t.Context()); err != nil {
-			t.Fatal(err)
-		}
+		noError(t, n.StartAgain(t.Context()))
 		lossNamed(t, n)
 
-		if err := s.StartAgain(t.Context()); err != nil { // it still has the WAL
-			t.Fatal(err)
-		}
+		noError(t, s.StartAgain(t.Context())) // it still has the WAL
 		caughtUp(t, n, s)
 		statusWarns(t, n, "the recovery from the object store was incomplete", false)
 		compareDigests(t, n, digests)
@@ -123,9 +111,7 @@ func TestRecoveryFindsANewerTimeline_Slow(t *testing.T) {
 	n.Must(t, "backup", "now")
 	must := func(err error) {
 		t.Helper()
-		if err != nil {
-			t.Fatal(err)
-		}
+		noError(t, err)
 	}
 	for _, kind := range []string{"root", "manifests", "layers"} {
 		must(os.CopyFS(filepath.Join(older, kind), os.DirFS(filepath.Join(dir, kind))))

@@ -38,9 +38,7 @@ func TestRestoreRightAfterRecovery_Slow(t *testing.T) {
 
 	recovered := newNode(t, append(args, "--recover")...)
 	var result struct{ LSN pg.LSN }
-	if err := recovered.JSON(t.Context(), &result, "restore", filepath.Join(t.TempDir(), "new"), "--in-place"); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, recovered.JSON(t.Context(), &result, "restore", filepath.Join(t.TempDir(), "new"), "--in-place"))
 	if result.LSN < end {
 		t.Errorf("the restore ends at %s, but the archive at %s", result.LSN, end)
 	}
@@ -72,15 +70,9 @@ func TestLatestStateIsRefusedIfTheArchiveMayHaveMore_Slow(t *testing.T) {
 	drill := newNode(t, append(args, "--recover", "--read-only")...)
 	restored(t, drill)
 
-	if err := s.Stop(t.Context(), pgtest.Immediate); err != nil {
-		t.Fatal(err)
-	}
-	if err := s.MakeStandby(); err != nil {
-		t.Fatal(err)
-	}
-	if err := s.StartAgain(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, s.Stop(t.Context(), pgtest.Immediate))
+	noError(t, s.MakeStandby())
+	noError(t, s.StartAgain(t.Context()))
 	s.MustSQL(t, "postgres", "select pg_promote()", "create table after_failover ()")
 	archivedAll(t, owner, s)
 	refusesLatest(t, drill, "the archive continues on timeline 2")
@@ -88,11 +80,7 @@ func TestLatestStateIsRefusedIfTheArchiveMayHaveMore_Slow(t *testing.T) {
 	// A node that starts without the object store cannot know whether its disk was set back.
 	owner.Kill9()
 	s.Close()
-	if err := os.Rename(objects, objects+".away"); err != nil {
-		t.Fatal(err)
-	}
-	if err := owner.StartAgain(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, os.Rename(objects, objects+".away"))
+	noError(t, owner.StartAgain(t.Context()))
 	refusesLatest(t, owner, "the object store could not be checked")
 }

@@ -44,9 +44,7 @@ func newAbsence(t *testing.T, source string, args ...string) *absence {
 
 func (a *absence) must(err error) {
 	a.t.Helper()
-	if err != nil {
-		a.t.Fatal(err)
-	}
+	noError(a.t, err)
 }
 
 func (a *absence) awaitReplicas() {

@@ -44,25 +44,19 @@ func testRollingUpgrade(t *testing.T, before string) {
 
 	args := []string{"--segment-blocks", "16", "--shards", "8", "--dead-after", "1m"}
 	c, err := nodetest.StartCluster(t.Context(), 3, nodetest.Config{Binary: before, Data: t.TempDir(), Args: args}, nil)
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	t.Cleanup(func() { _ = c.Close() })
 	attach(t, c.Nodes[0], s)
 	settle := func() {
 		t.Helper()
 		ctx, cancel := context.WithTimeout(t.Context(), patience)
 		defer cancel()
-		if err := c.Settled(ctx, 3*8); err != nil {
-			t.Fatal(err)
-		}
+		noError(t, c.Settled(ctx, 3*8))
 	}
 	settle()
 	at := caughtUp(t, c.Nodes[0], s)
 	want, pages, err := c.Nodes[0].Digest(t.Context(), at)
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 
 	load := startLoad(t, s)
 	commits := repeat(t, "commits", func(ctx context.Context, i int) error {
@@ -70,9 +64,7 @@ func testRollingUpgrade(t *testing.T, before string) {
 		return err
 	})
 	client, err := nodetest.Client(strings.Split(c.Addresses(), ",")...)
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	defer client.Close()
 	accounts := forkOf(t, s, "pgbench_accounts")
 	reads := repeat(t, "reads", func(ctx context.Context, i int) error {
@@ -99,17 +91,13 @@ func testRollingUpgrade(t *testing.T, before string) {
 	t.Logf("%d pages at %s stayed what they were", pages, at)
 
 	last := c.Nodes[2]
-	if err := last.Stop(); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, last.Stop())
 	last.SetBinary(before)
 	noError(t, last.StartAgain(t.Context()))
 	settle()
 	last.Kill9()
 	last.SetBinary(everpage)
-	if err := last.StartAgain(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, last.StartAgain(t.Context()))
 	commits.stop(t)
 	reads.stop(t)
 	load.stop()

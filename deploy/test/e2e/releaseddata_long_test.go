@@ -121,13 +121,9 @@ func TestDataOfEarlierReleases(t *testing.T) {
 			reports := jsonReports(t, n)
 
 			n.Kill9()
-			if err := os.CopyFS(untouched, os.DirFS(objects)); err != nil {
-				t.Fatal(err)
-			}
+			noError(t, os.CopyFS(untouched, os.DirFS(objects)))
 			n.SetBinary(everpage)
-			if err := n.StartAgain(t.Context()); err != nil {
-				t.Fatal(err)
-			}
+			noError(t, n.StartAgain(t.Context()))
 			h.check(t, n)
 			for command, now := range jsonReports(t, n) {
 				for path := range reports[command] {
@@ -213,9 +209,7 @@ func (h releasedHistory) check(t *testing.T, n *nodetest.Node) {
 		if got := s.MustSQL(t, "postgres", ledgerDigest)[0][0]; got != want {
 			t.Errorf("restore point %s: the table is %s, but was %s on the primary", name, got, want)
 		}
-		if err := s.Stop(t.Context(), pgtest.Fast); err != nil {
-			t.Fatal(err)
-		}
+		noError(t, s.Stop(t.Context(), pgtest.Fast))
 	}
 	restored(t, n)
 	n.Must(t, "check")
@@ -232,18 +226,14 @@ func writeReleasedClones(t *testing.T, n *nodetest.Node) cloneHome {
 		}
 	}
 	n.Must(t, "clone", "stop", "stopped", "--clones", home.Dir)
-	if err := home.KillSupervisor(); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, home.KillSupervisor())
 	mount, server := home.processes(t, "killed")
 	for _, pid := range []int{mount, server} {
 		p, err := os.FindProcess(pid)
 		if err == nil {
 			err = p.Kill()
 		}
-		if err != nil {
-			t.Fatal(err)
-		}
+		noError(t, err)
 	}
 	return home
 }
@@ -252,16 +242,12 @@ var releasedClones = []string{"stopped", "running", "killed"}
 
 func (h releasedHistory) checkClones(t *testing.T, n *nodetest.Node, home cloneHome) {
 	t.Helper()
-	if err := home.Supervise(); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, home.Supervise())
 	for _, name := range releasedClones {
 		if name == "running" { // its server and mount are still the old release's
 			continue
 		}
-		if err := home.Restart(t.Context(), name); err != nil {
-			t.Fatal(err)
-		}
+		noError(t, home.Restart(t.Context(), name))
 	}
 	list := home.list(t)
 	if len(list) != len(releasedClones) {

@@ -33,9 +33,7 @@ func testReleasedMasking(t *testing.T, release string) {
 	d.stop(syscall.SIGTERM)
 	n.Kill9()
 	n.SetBinary(everpage)
-	if err := n.StartAgain(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, n.StartAgain(t.Context()))
 	d.wrapper = nil
 	d.flag = ""
 	d.start()

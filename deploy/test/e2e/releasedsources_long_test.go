@@ -43,9 +43,7 @@ func writeReleasedSources(t *testing.T, release string, c *nodetest.Cluster) (al
 		s := &releasedSource{churned: newChurned(t), name: name, branches: map[string]string{}}
 		n := c.Nodes[0].Source(name)
 		attach(t, n, s.Server)
-		if err := c.Source(name).Settled(withPatience(t), 4*len(c.Nodes)); err != nil {
-			t.Fatal(err)
-		}
+		noError(t, c.Source(name).Settled(withPatience(t), 4*len(c.Nodes)))
 		s.kept = s.churn(t, n, 1)
 		n.Must(t, "keep", "add", "audit", "--lsn", s.kept.String())
 		parent, child := name+"-dev", name+"-child"
@@ -130,15 +128,11 @@ func testReleasedSources(t *testing.T, release string) {
 	all, d := writeReleasedSources(t, release, &nodetest.Cluster{Nodes: []*nodetest.Node{n}})
 	n.Kill9()
 	d.stop(syscall.SIGKILL)
-	if err := os.CopyFS(untouched, os.DirFS(objects)); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, os.CopyFS(untouched, os.DirFS(objects)))
 	all.checkRecovered(t, untouched)
 
 	n.SetBinary(everpage)
-	if err := n.StartAgain(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, n.StartAgain(t.Context()))
 	d.wrapper = nil
 	d.flag = ""
 	d.start()
@@ -155,23 +149,15 @@ func testReleasedSources(t *testing.T, release string) {
 func testRollingSources(t *testing.T, release string) {
 	objects := t.TempDir()
 	c, err := nodetest.StartCluster(t.Context(), 3, releasedConfig(t, release, objects), nil)
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	t.Cleanup(func() { _ = c.Close() })
 	all, d := writeReleasedSources(t, release, c)
 	for i, n := range c.Nodes {
-		if err := n.Stop(); err != nil {
-			t.Fatal(err)
-		}
+		noError(t, n.Stop())
 		n.SetBinary(everpage)
-		if err := n.StartAgain(t.Context()); err != nil {
-			t.Fatal(err)
-		}
+		noError(t, n.StartAgain(t.Context()))
 		for _, s := range all {
-			if err := c.Source(s.name).Settled(withPatience(t), 3*4); err != nil {
-				t.Fatal(err)
-			}
+			noError(t, c.Source(s.name).Settled(withPatience(t), 3*4))
 		}
 		if i == 1 {
 			d.stop(syscall.SIGTERM)

@@ -17,15 +17,11 @@ import (
 func damageTables(t *testing.T, random *rand.Rand, n *nodetest.Node) {
 	t.Helper()
 	tables, err := filepath.Glob(filepath.Join(n.Data(), "store", "pebble", "*.sst"))
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	damaged := 0
 	for _, table := range tables {
 		info, err := os.Stat(table)
-		if err != nil {
-			t.Fatal(err)
-		}
+		noError(t, err)
 		if info.Size() < 128<<10 {
 			continue
 		}
@@ -76,13 +72,9 @@ func TestRepairFromAnotherNode_Slow(t *testing.T) {
 	}
 	want := recordedDigests(t, nodes[0], random, first, end, 2)
 	bad := nodes[1]
-	if err := bad.Stop(); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, bad.Stop())
 	damageTables(t, random, bad)
-	if err := bad.StartAgain(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, bad.StartAgain(t.Context()))
 	if r := bad.Run(t.Context(), "check", "--quiet"); r.Code != 6 {
 		t.Errorf("check after bits were flipped: %+v", r)
 	}
@@ -115,13 +107,9 @@ func TestRepairFromTheStore_Slow(t *testing.T) {
 	backupList(t, b.node, "backup", "now")
 	want := recordedDigests(t, b.node, random, first, end, 2)
 	b.node.Must(t, "verify")
-	if err := b.node.Stop(); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, b.node.Stop())
 	damageTables(t, random, b.node)
-	if err := b.node.StartAgain(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, b.node.StartAgain(t.Context()))
 	if r := b.node.Run(t.Context(), "verify"); r.Code != 6 || !strings.Contains(r.Stdout, "corrupt: shard") {
 		t.Errorf("verify after bits were flipped: %+v", r)
 	}
@@ -137,8 +125,6 @@ func TestRepairFromTheStore_Slow(t *testing.T) {
 	b.node.Must(t, "verify")
 	b.s3.Kill()
 	compareDigests(t, b.node, want)
-	if err := b.s3.StartAgain(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, b.s3.StartAgain(t.Context()))
 	compareStopped(t, b.node, s)
 }

@@ -34,9 +34,7 @@ func (r *rescueScene) args(table string, more ...string) []string {
 
 func (r *rescueScene) rescue(t *testing.T, table string, more ...string) (v rescueResult) {
 	t.Helper()
-	if err := r.node.JSON(t.Context(), &v, r.args(table, more...)...); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, r.node.JSON(t.Context(), &v, r.args(table, more...)...))
 	return v
 }
 
@@ -126,9 +124,7 @@ func newRescueScene(t *testing.T, major pg.Major) *rescueScene {
 	r := &rescueScene{node: newNode(t), primary: pgtest.New(t, pgtest.Config{Major: int(major), Settings: primarySettings()})}
 	s := r.primary
 	bin, err := pgtest.Fetch(t.Context(), int(major))
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	r.common = []string{"--clones", newCloneHome(t, r.node).Dir, "--pg-bin", bin}
 	s.MustSQL(t, "postgres", "create database shop")
 	s.MustSQL(t, "shop", rescueSchema)
@@ -213,9 +209,7 @@ func (r *rescueScene) testRefused(t *testing.T) {
 		t.Errorf("a failed rescue left %v, %v", left, err)
 	}
 	// What a failed rescue has written to a pipe commits nothing, and a script stops at its first error by itself.
-	if err := os.WriteFile(file, []byte(r.node.Run(t.Context(), r.args("event_count", "--file", "-")...).Stdout), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, os.WriteFile(file, []byte(r.node.Run(t.Context(), r.args("event_count", "--file", "-")...).Stdout), 0o600))
 	if _, err := r.primary.Client(t.Context(), "psql", "-X", "--single-transaction", "-d", "shop", "-f", file); err == nil || !strings.Contains(err.Error(), "ERROR: everpage") {
 		t.Errorf("psql on the output of a failed rescue: %v", err)
 	}

@@ -25,9 +25,7 @@ func TestRescueWithoutPgDump(t *testing.T) {
 	t.Parallel()
 	r := &rescueScene{node: newNode(t), primary: pgtest.New(t, pgtest.Config{Major: 19, Settings: primarySettings()})}
 	bin, err := pgtest.Fetch(t.Context(), 19)
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	r.common = []string{"--clones", newCloneHome(t, r.node).Dir, "--pg-bin", bin, "--into", r.primary.URI("shop")}
 	r.primary.MustSQL(t, "postgres", "create database shop")
 	attach(t, r.node, r.primary)

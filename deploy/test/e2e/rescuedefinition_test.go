@@ -144,9 +144,7 @@ func (d *definitionScene) command(args ...string) []string {
 // connect rescues into shop.
 func (d *definitionScene) connect(t *testing.T, args ...string) (v rescuedObjects) {
 	t.Helper()
-	if err := d.node.JSON(t.Context(), &v, d.command(append(args, d.into...)...)...); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, d.node.JSON(t.Context(), &v, d.command(append(args, d.into...)...)...))
 	return v
 }
 
@@ -154,9 +152,7 @@ func (d *definitionScene) connect(t *testing.T, args ...string) (v rescuedObject
 func (d *definitionScene) script(t *testing.T, database string, args ...string) string {
 	t.Helper()
 	out, err := d.primary.Psql(t.Context(), database, d.node.Must(t, d.command(append(args, "--file", "-")...)...), nil)
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	return out
 }
 
@@ -304,9 +300,7 @@ func (d *definitionScene) testOmittedData(t *testing.T) {
 		want = append(want, "the value of unlogged sequence addon.numbers, which is not in the WAL")
 	}
 	conn, err := d.primary.Conn(t.Context(), "shop")
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	if _, err := conn.Exec(t.Context(), "create temporary table sizes (s addon.size)"); err != nil {
 		t.Fatal(err)
 	}

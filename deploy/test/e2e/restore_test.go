@@ -28,23 +28,17 @@ func TestRestoreAtRandomLSNs_Slow(t *testing.T) {
 		Binary: everpage, InitdbArgs: []string{"--data-checksums"},
 		Workload: workload.Options{Seed: random.Int64N(1 << 31), Rows: 200, Transactions: 600, Burn: 5000},
 	})
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	defer h.Close()
 	checks := []restoretest.Checks{
 		{Crash: true, Standby: true}, {Amcheck: true}, {Stock: true, Crash: true},
 	}
 	lsns, err := h.Boundaries(random, len(checks))
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	random.Shuffle(len(checks), func(i, j int) { checks[i], checks[j] = checks[j], checks[i] })
 	for i, lsn := range lsns {
 		res, err := h.Check(t.Context(), lsn, checks[i])
-		if err != nil {
-			t.Fatal(err)
-		}
+		noError(t, err)
 		t.Log(res)
 	}
 }
@@ -62,9 +56,7 @@ func TestClonesOfEachMajor_Slow(t *testing.T) {
 		}
 		defer h.Close()
 		lsns, err := h.Boundaries(random, 2)
-		if err != nil {
-			t.Fatal(err)
-		}
+		noError(t, err)
 		for _, lsn := range lsns {
 			res, err := h.Check(t.Context(), lsn, restoretest.Checks{Clone: true, Stock: true, Crash: true, Amcheck: true})
 			if err != nil {
@@ -85,13 +77,9 @@ func restoredServer(t *testing.T, dir string) *pgtest.Server {
 func restoredServerOf(t *testing.T, major int, dir string) *pgtest.Server {
 	t.Helper()
 	s, err := pgtest.Open(t.Context(), dir, pgtest.Config{Major: major, Dir: dir + ".server"})
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	pgtest.CloseWith(t, s)
-	if err := restoretest.NoRecovery(s); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, restoretest.NoRecovery(s))
 	return s
 }
 
@@ -117,9 +105,7 @@ func TestRestoreWhileIngesting_Slow(t *testing.T) {
 	var locations []string
 	for _, name := range []string{"beside", "mapped"} {
 		location := filepath.Join(spaces, name)
-		if err := s.MakeDir(location); err != nil {
-			t.Fatal(err)
-		}
+		noError(t, s.MakeDir(location))
 		locations = append(locations, location)
 		s.MustSQL(t, "postgres", fmt.Sprintf("create tablespace %s location '%s'", name, location),
 			fmt.Sprintf("create table in_%s (a int primary key using index tablespace %[1]s, t text) tablespace %[1]s", name),
@@ -136,9 +122,7 @@ func TestRestoreWhileIngesting_Slow(t *testing.T) {
 		bench <- err
 	}()
 	defer func() { stop(); <-bench }()
-	if err := s.WaitTrue(ctx, "select count(*) >= 4 from pg_stat_activity where datname = 'bench'"); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, s.WaitTrue(ctx, "select count(*) >= 4 from pg_stat_activity where datname = 'bench'"))
 	caughtUp(t, n, s)
 
 	// Two at once, from a node that goes on following.
@@ -229,9 +213,7 @@ func TestRestoreWhileIngesting_Slow(t *testing.T) {
 func fetch(t *testing.T) string {
 	t.Helper()
 	bin, err := pgtest.Fetch(t.Context(), pgtest.DefaultMajor)
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	return bin
 }
 
@@ -247,9 +229,7 @@ func beginRestore(t *testing.T, n *nodetest.Node, dir string) *restoreCommand {
 	t.Helper()
 	c := &restoreCommand{Cmd: exec.Command(everpage, "--server", n.Address(), "restore", dir, "--jobs", "1"), dir: dir}
 	c.Stdout, c.Stderr = &c.stdout, &c.stderr
-	if err := c.Start(); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, c.Start())
 	eventually(t, "files in "+dir, func() (bool, string) {
 		files, err := filepath.Glob(filepath.Join(dir, "base", "*", "*"))
 		return len(files) > 0, fmt.Sprint(err)
@@ -272,9 +252,7 @@ func TestRestoreInterrupted_Slow(t *testing.T) {
 	attach(t, n, s)
 
 	c := beginRestore(t, n, filepath.Join(t.TempDir(), "interrupted"))
-	if err := c.Process.Signal(os.Interrupt); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, c.Process.Signal(os.Interrupt))
 	c.Wait()
 	if code := c.ProcessState.ExitCode(); code != 1 {
 		t.Errorf("exit code %d after an interrupt: %s%s", code, c.stdout.String(), c.stderr.String())
@@ -293,9 +271,7 @@ func TestRestoreInterrupted_Slow(t *testing.T) {
 
 	c = beginRestore(t, n, filepath.Join(t.TempDir(), "killed"))
 	n.Kill9()
-	if err := n.StartAgain(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, n.StartAgain(t.Context()))
 	if err := c.Wait(); err != nil {
 		t.Fatalf("restore while the node restarts: %v: %s", err, c.stderr.String())
 	}
@@ -309,13 +285,9 @@ func TestRestoreInterrupted_Slow(t *testing.T) {
 	}
 	// What root restores belongs to whom the place belongs to; where that is root, a note tells what to do.
 	place := filepath.Join(t.TempDir(), "place")
-	if err := s.MakeDir(place); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, s.MakeDir(place))
 	info, err := os.Stat(place)
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	dir := filepath.Join(place, "a", "b")
 	n.Must(t, "restore", dir, "--quiet")
 	err = filepath.Walk(place, func(path string, f os.FileInfo, err error) error {
@@ -324,9 +296,7 @@ func TestRestoreInterrupted_Slow(t *testing.T) {
 		}
 		return err
 	})
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	if out := n.Must(t, "restore", filepath.Join(t.TempDir(), "roots"), "--quiet"); !strings.Contains(out, "chown -R postgres:") {
 		t.Errorf("root is not told about the owner: %s", out)
 	}

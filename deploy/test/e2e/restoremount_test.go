@@ -52,9 +52,7 @@ func restoreMountSetUp(t *testing.T) *restoreMountScene {
 
 func (s *restoreMountScene) must(err error) {
 	s.Helper()
-	if err != nil {
-		s.Fatal(err)
-	}
+	noError(s.T, err)
 }
 
 func (s *restoreMountScene) command(flags ...string) []string {

@@ -24,9 +24,7 @@ type window struct {
 func windowOf(t *testing.T, n *nodetest.Node) window {
 	t.Helper()
 	var v struct{ Branches []window }
-	if err := n.JSON(t.Context(), &v, "info"); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, n.JSON(t.Context(), &v, "info"))
 	if len(v.Branches) != 1 {
 		t.Fatalf("info: %+v", v)
 	}
@@ -103,9 +101,7 @@ func TestRetention_Slow(t *testing.T) {
 	compareDigests(t, n, want)
 	refused(t, n, 4, nil, "lsn", "--time", "2001-01-01 00:00:00Z")
 	n.Kill9()
-	if err := n.StartAgain(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, n.StartAgain(t.Context()))
 	caughtUp(t, n, s)
 	if again := windowOf(t, n); again.Oldest < w.Oldest {
 		t.Errorf("after a restart history begins at %s, it was %s", again.Oldest, w.Oldest)
@@ -118,9 +114,7 @@ func TestRetention_Slow(t *testing.T) {
 func lease(t *testing.T, c *pageapi.Client, at pg.LSN) pageapi.Lease {
 	t.Helper()
 	l, err := c.Lease(t.Context(), pageapi.Lease{Pos: pageapi.Position{LSN: at}, Holder: "test"}, time.Hour)
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	return l
 }
 
@@ -170,15 +164,11 @@ func TestGarbage_Slow(t *testing.T) {
 		Objects []string
 	}
 	var dry, done garbage
-	if err := b.node.JSON(t.Context(), &dry, "gc", "--dry-run"); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, b.node.JSON(t.Context(), &dry, "gc", "--dry-run"))
 	if len(dry.Local) != 1 || dry.Local[0].Gone == 0 || dry.Horizon <= first {
 		t.Errorf("gc --dry-run: %+v", dry)
 	}
-	if err := b.node.JSON(t.Context(), &done, "gc"); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, b.node.JSON(t.Context(), &done, "gc"))
 	w := held(t, b.node)
 	if len(done.Local) != 1 || w.Oldest < done.Horizon || done.Horizon < dry.Horizon {
 		t.Errorf("gc: %+v after %+v, the window is %+v", done, dry, w)
@@ -197,9 +187,7 @@ func TestGarbage_Slow(t *testing.T) {
 		Store uint64 `json:"store_bytes"`
 		WAL   uint64 `json:"store_wal_bytes"`
 	}
-	if err := b.node.JSON(t.Context(), &du, "du", "--top", "5"); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, b.node.JSON(t.Context(), &du, "du", "--top", "5"))
 	if len(du.Relations) != 5 || du.Relations[0].History == 0 || du.Relations[0].Current == 0 || du.Store == 0 || du.WAL == 0 {
 		t.Errorf("du: %+v", du)
 	}

@@ -30,15 +30,11 @@ func startSQLProxy(t *testing.T, n *nodetest.Node, h cloneHome, args ...string) 
 	t.Helper()
 	p := sqlProxy{freePort(t), filepath.Join(t.TempDir(), "sql.log")}
 	log, err := os.Create(p.logFile)
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	defer log.Close()
 	cmd := exec.Command(everpage, append([]string{"sql", "--listen", fmt.Sprint("127.0.0.1:", p.port), "--clones", h.Dir, "--server", n.Address()}, args...)...)
 	cmd.Stderr = log
-	if err := cmd.Start(); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, cmd.Start())
 	t.Cleanup(func() {
 		if err := errors.Join(cmd.Process.Signal(syscall.SIGTERM), cmd.Wait()); err != nil {
 			t.Errorf("everpage sql: %v\n%s", err, p.log())
@@ -61,9 +57,7 @@ func conninfoAs(port int, role, database string, more ...string) string {
 func sessionAs(t *testing.T, port int, role, database string, more ...string) *pgconn.PgConn {
 	t.Helper()
 	conn, err := pgconn.Connect(t.Context(), conninfoAs(port, role, database, more...))
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	t.Cleanup(func() { conn.Conn().Close() })
 	return conn
 }
@@ -75,9 +69,7 @@ func loginState(t *testing.T, port int, role, database string, more ...string) s
 	if e, ok := errors.AsType[*pgconn.PgError](err); ok {
 		return e.Code
 	}
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	conn.Close(t.Context())
 	return "ok"
 }
@@ -291,9 +283,7 @@ func testRightsOfToday(t *testing.T, major int) {
 	caughtUp(t, n, s)
 	h := newCloneHome(t, n)
 	bin, err := postgres.Fetch(t.Context(), major)
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	p := startSQLProxy(t, n, h, "--pg-bin", bin)
 
 	reader, idle := sessionAs(t, p.port, "reader", "shop@then"), sessionAs(t, p.port, "idle", "shop@then")

@@ -86,9 +86,7 @@ func newRoutineShop(t *testing.T, seed uint64) *routineShop {
 	})}
 	start := time.Date(2024, time.June, 10, 9, 0, 0, 0, time.UTC)
 	scene := newAccidentScene(t, config, newNode(t), pgtest.New(t, config))
-	if err := scene.primary.FreezeClock(t.Context(), start); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, scene.primary.FreezeClock(t.Context(), start))
 	s := &routineShop{accidentRound: scene.newRound(t, "shop"), now: start, nextRequest: start, nextTimers: start.Add(time.Hour)}
 	s.random = rand.New(rand.NewPCG(seed, 0))
 	s.both(routineSchema)
@@ -120,9 +118,7 @@ func (s *routineShop) advance(to time.Time) {
 		return
 	}
 	s.now = to
-	if err := s.primary.SetClock(to); err != nil {
-		s.Fatal(err)
-	}
+	noError(s.T, s.primary.SetClock(to))
 }
 
 // commit runs a transaction of good work on both servers. These are too many for the log.

@@ -47,9 +47,7 @@ func TestSourcesAreFollowedToOtherNodes(t *testing.T) {
 	host, name, others := hostOf(t, nodes, newClient(t, nodes[0]))
 	busy, idle := newClient(t, host), newClient(t, host) // they name no source
 	for _, c := range []*pageapi.Client{busy, idle} {
-		if err := billing.read(t, c); err != nil {
-			t.Fatal(err)
-		}
+		noError(t, billing.read(t, c))
 	}
 	plant(t, nodes[0].Source("default"), "atlantis") // from now on, naming no source means this one
 

@@ -42,9 +42,7 @@ func TestChangesFollowCatalogs_Slow(t *testing.T) {
 	attach(t, n, s)
 	from := caughtUp(t, n, s).String()
 	bin, err := pgtest.Fetch(t.Context(), s.Major())
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	common := []string{"--clones", newCloneHome(t, n).Clones.Dir, "--pg-bin", bin, "-o", "json"}
 	changes := func(into any, args ...string) {
 		r := n.Run(t.Context(), append(append([]string{"changes"}, args...), common...)...)
@@ -120,9 +118,7 @@ func TestChangesFollowCatalogs_Slow(t *testing.T) {
 	}
 
 	space := filepath.Join(filepath.Dir(s.DataDir()), "space")
-	if err := s.MakeDir(space); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, s.MakeDir(space))
 	s.MustSQL(t, "postgres", "create tablespace space location '"+space+"'", "create database moving")
 	s.MustSQL(t, "moving", "create table m (id int)")
 	s.MustSQL(t, "postgres", "alter database moving set tablespace space")

@@ -121,9 +121,7 @@ func (s *rowHistoryScene) audited(t *testing.T, table string, key ...string) (ve
 		select xid, to_json(pg_xact_commit_timestamp(xid::text::xid)), step, r from audit
 		where seq in (select max(seq) from audit where tab = '%s' and %s group by xid) order by seq`, table, where)) {
 		var v rowVersion
-		if err := json.Unmarshal(fmt.Appendf(nil, `{"XID": %s, "Time": %s, "Row": %s}`, last[0], last[1], last[3]), &v); err != nil {
-			t.Fatal(err)
-		}
+		noError(t, json.Unmarshal(fmt.Appendf(nil, `{"XID": %s, "Time": %s, "Row": %s}`, last[0], last[1], last[3]), &v))
 		after := v.Row
 		switch step := last[2]; {
 		case step == "existing":
@@ -152,9 +150,7 @@ func (s *rowHistoryScene) compare(t *testing.T, want []rowVersion, args ...strin
 		Versions []rowVersion
 		Notes    []string
 	}
-	if err := s.node.JSON(t.Context(), &got, s.args(args...)...); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, s.node.JSON(t.Context(), &got, s.args(args...)...))
 	for i := range min(len(want), len(got.Versions)) {
 		if !reflect.DeepEqual(got.Versions[i], want[i]) {
 			t.Fatalf("%v: version %d is\n%s\nwant\n%s", args, i, got.Versions[i], want[i])
@@ -177,9 +173,7 @@ var rowHistorySettings = map[string]string{"autovacuum": "off"}
 // read makes the scene read through a node.
 func (s *rowHistoryScene) read(t *testing.T, n *nodetest.Node) {
 	bin, err := pgtest.Fetch(t.Context(), s.primary.Major())
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	s.node, s.common = n, []string{"--clones", newCloneHome(t, n).Dir, "--pg-bin", bin}
 }
 
@@ -231,18 +225,12 @@ func (s *rowHistoryScene) checkLeases(t *testing.T, want int) {
 	// The output is larger than a pipe's buffer, so the command cannot end before it is read.
 	cmd := exec.CommandContext(t.Context(), everpage, s.args("orders", "id=42", "-o", "csv", "--server", s.node.Address())...)
 	out, err := cmd.StdoutPipe()
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := cmd.Start(); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
+	noError(t, cmd.Start())
 	_, readErr := out.Read(make([]byte, 1))
 	held := count()
 	_, copyErr := io.Copy(io.Discard, out)
-	if err := errors.Join(readErr, copyErr, cmd.Wait()); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, errors.Join(readErr, copyErr, cmd.Wait()))
 	if held != want {
 		t.Errorf("the command held %d leases, want %d", held, want)
 	}
@@ -371,13 +359,9 @@ func (s *rowHistoryScene) killSpeculativeTuple(t *testing.T) {
 		_, err := s.primary.SQL(t.Context(), "shop", "insert into orders (id, n) values (43, -43) on conflict do nothing")
 		done <- err
 	}()
-	if err := s.primary.WaitTrue(t.Context(), "select exists (select from pg_locks where locktype = 'advisory' and not granted)"); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, s.primary.WaitTrue(t.Context(), "select exists (select from pg_locks where locktype = 'advisory' and not granted)"))
 	s.primary.MustSQL(t, "shop", "insert into orders (id) values (43)", "update orders set n = 1 where id = 43", "vacuum orders", "rollback prepared 'gate'")
-	if err := <-done; err != nil {
-		t.Fatal(err)
-	}
+	noError(t, <-done)
 	s.primary.MustSQL(t, "shop", "drop index waiting")
 }
 
@@ -406,9 +390,7 @@ func (s *rowHistoryScene) writeOthers(t *testing.T) {
 func (s *rowHistoryScene) writeRoaming(t *testing.T) (span [2]string) {
 	whenUnused := func(sql string) {
 		t.Helper()
-		if err := s.primary.WaitTrue(t.Context(), "select not exists (select from pg_stat_activity where datname = 'roaming')"); err != nil {
-			t.Fatal(err)
-		}
+		noError(t, s.primary.WaitTrue(t.Context(), "select not exists (select from pg_stat_activity where datname = 'roaming')"))
 		s.primary.MustSQL(t, "postgres", sql)
 	}
 	s.primary.MustSQL(t, "postgres", "set allow_in_place_tablespaces = on", "create tablespace away location ''", "create database roaming")

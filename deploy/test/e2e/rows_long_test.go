@@ -51,9 +51,7 @@ func TestRowsAcrossFailover(t *testing.T) {
 	servers.cut()
 	lost := p.run(servers.primary, rowtest.Phase{Random: 8})
 	caughtUp(t, n, servers.primary)
-	if err := servers.primary.Stop(t.Context(), pgtest.Fast); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, servers.primary.Stop(t.Context(), pgtest.Fast))
 	servers.promote()
 	onBranch(t, n, 2, 2)
 	after := p.run(servers.primary, rowtest.Phase{Traps: 1, Random: 8})

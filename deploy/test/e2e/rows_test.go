@@ -36,14 +36,10 @@ func rowsSettings(walLevel string) map[string]string {
 func newRowsProof(t *testing.T, s *pgtest.Server) *rowsProof {
 	t.Helper()
 	bin, err := pgtest.Fetch(t.Context(), s.Major())
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	p := &rowsProof{t: t, random: randtest.New(t), bin: bin}
 	p.workload = rowtest.NewWorkload(p.random, regexp.MustCompile(*rowsTraps))
-	if err := p.workload.Setup(t.Context(), s); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, p.workload.Setup(t.Context(), s))
 	return p
 }
 
@@ -53,9 +49,7 @@ var rowsWorkload = rowtest.Phase{WarmUp: 3, Traps: 1, Random: 10}
 func (p *rowsProof) run(s *pgtest.Server, phase rowtest.Phase) []rowtest.Commit {
 	p.t.Helper()
 	commits, err := p.workload.Run(p.t.Context(), s, phase)
-	if err != nil {
-		p.t.Fatal(err)
-	}
+	noError(p.t, err)
 	return commits
 }
 
@@ -71,9 +65,7 @@ func (p *rowsProof) check(n *nodetest.Node, commits []rowtest.Commit, sample int
 	}
 	passed, err := k.Check(p.t.Context(), commits)
 	p.t.Logf("%d commits; checks passed: %v", len(commits)-1, passed)
-	if err != nil {
-		p.t.Fatal(err)
-	}
+	noError(p.t, err)
 }
 
 // rowsOnOneNode runs the whole workload on a server whose tables come from the base backup.

@@ -104,9 +104,7 @@ func connectAs(t *testing.T, address string, own *pki.Credentials) grpc.ClientCo
 		d.Own = link.Showing(own)
 	}
 	conn, err := grpc.NewClient("passthrough:///"+address, grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithContextDialer(d.Dial))
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	t.Cleanup(func() { conn.Close() })
 	return conn
 }
@@ -117,9 +115,7 @@ func certificate(t *testing.T, n *nodetest.Node, name, role string) *pki.Credent
 	file := filepath.Join(t.TempDir(), name+".pem")
 	n.Must(t, "cert", "issue", name, "--role", role, "--out", file)
 	own, err := pki.Load(pki.Files{Certificate: file})
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	return own
 }
 
@@ -139,9 +135,7 @@ func TestStrangersAreRefused(t *testing.T) {
 	reader := certificate(t, n, "reader", "reader")
 	revoked := certificate(t, n, "gone", "admin")
 	lent, err := pageapi.Certificate(ctx, pb.NewAdminServiceClient(connectAs(t, n.Address(), revoked)), "", "", time.Hour)
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	n.Must(t, "cert", "revoke", "gone")
 	for _, c := range []struct {
 		who  string
@@ -209,28 +203,20 @@ func TestRefusedCallsDoNotFillTheDisk_Slow(t *testing.T) {
 func refuseRaft(t *testing.T, n *nodetest.Node, reader *pki.Credentials) {
 	t.Helper()
 	b, err := os.ReadFile(filepath.Join(n.Data(), "cluster", "identity.json"))
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	var id struct {
 		Raft      string
 		ClusterID string `json:"cluster_id"`
 	}
-	if err := json.Unmarshal(b, &id); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, json.Unmarshal(b, &id))
 	for who, wrap := range map[string]func(net.Conn) net.Conn{
 		"without TLS":                 func(c net.Conn) net.Conn { return c },
 		"with a reader's certificate": func(c net.Conn) net.Conn { return tls.Client(c, reader.Client("127.0.0.1")) },
 	} {
 		raw, err := net.Dial("tcp", id.Raft)
-		if err != nil {
-			t.Fatal(err)
-		}
+		noError(t, err)
 		defer raw.Close()
-		if err := raw.SetDeadline(time.Now().Add(patience)); err != nil {
-			t.Fatal(err)
-		}
+		noError(t, raw.SetDeadline(time.Now().Add(patience)))
 		c := wrap(raw)
 		_, _ = c.Write(append([]byte{byte(len(id.ClusterID))}, id.ClusterID...)) // it may be closed already
 		if n, err := c.Read(make([]byte, 1)); n > 0 || errors.Is(err, os.ErrDeadlineExceeded) {
@@ -258,9 +244,7 @@ func nowhere(t *testing.T, dir, text string) {
 		}
 		return err
 	})
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 }
 
 // TestPasswordGetsANewKey_Slow: the primary's password is encrypted anew after the keys were changed, and nodes go on connecting with it.
@@ -274,21 +258,15 @@ func TestPasswordGetsANewKey_Slow(t *testing.T) {
 	}
 	sealed := func() string {
 		b, err := os.ReadFile(filepath.Join(n.Data(), "cluster", "state"))
-		if err != nil {
-			t.Fatal(err)
-		}
+		noError(t, err)
 		return regexp.MustCompile(`sealed:[\w-]+`).FindString(string(b))
 	}
 	var first string
 	eventually(t, "the password is encrypted", func() (bool, string) { first = sealed(); return first != "", first })
 	n.Must(t, "cert", "rotate-gossip")
 	eventually(t, "the password is encrypted by the new key", func() (bool, string) { now := sealed(); return now != "" && now != first, now })
-	if err := n.Stop(); err != nil {
-		t.Fatal(err)
-	}
-	if err := n.StartAgain(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, n.Stop())
+	noError(t, n.StartAgain(t.Context()))
 	s.MustSQL(t, "postgres", "create table t as select 1 i")
 	caughtUp(t, n, s)
 	nowhere(t, n.Data(), "Unspeakable")
@@ -300,9 +278,7 @@ func TestTokensLetOneNodeIn(t *testing.T) {
 	n, other := newNode(t), newNode(t)
 	token := filepath.Join(t.TempDir(), "token")
 	write := func(from *nodetest.Node) {
-		if err := os.WriteFile(token, []byte(from.Must(t, "node", "token")), 0o600); err != nil {
-			t.Fatal(err)
-		}
+		noError(t, os.WriteFile(token, []byte(from.Must(t, "node", "token")), 0o600))
 	}
 	write(n)
 	join := func(name string, to *nodetest.Node) error {
@@ -313,9 +289,7 @@ func TestTokensLetOneNodeIn(t *testing.T) {
 		}
 		return err
 	}
-	if err := join("node2", n); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, join("node2", n))
 	if err := join("node3", n); err == nil || !strings.Contains(err.Error(), "has already been used") {
 		t.Errorf("a token lets a second node in: %v", err)
 	}
@@ -343,36 +317,26 @@ func TestOpenClusterGetsCertificates_Slow(t *testing.T) {
 	all := map[string]int{"node1": 8, "node2": 8, "node3": 8}
 	settled(t, n, all)
 	at, err := pg.ParseLSN(s.MustSQL(t, "postgres", "select pg_current_wal_insert_lsn()")[0][0])
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	for _, x := range nodes {
 		waitReadable(t, x, at)
 	}
 	reading := startReading(t, nodes, paths, at)
 	early := connectAs(t, n.Address(), nil)
-	if err := readings["GetClusterState"](t.Context(), early); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, readings["GetClusterState"](t.Context(), early))
 	n.Must(t, "cert", "init")
 	for i, x := range nodes {
 		args := []string{"--segment-blocks", "16", "--dead-after", "5s"}
 		if i > 0 {
 			token := filepath.Join(t.TempDir(), "token")
-			if err := os.WriteFile(token, []byte(n.Must(t, "node", "token")), 0o600); err != nil {
-				t.Fatal(err)
-			}
+			noError(t, os.WriteFile(token, []byte(n.Must(t, "node", "token")), 0o600))
 			args = append(args, "--node", "node"+string(rune('1'+i)), "--token-file", token)
 		} else {
 			args = append(args, "--shards", "8")
 		}
-		if err := x.Stop(); err != nil {
-			t.Fatal(err)
-		}
+		noError(t, x.Stop())
 		x.SetArgs(args...)
-		if err := x.StartAgain(t.Context()); err != nil {
-			t.Fatal(err)
-		}
+		noError(t, x.StartAgain(t.Context()))
 		settled(t, n, all)
 	}
 	eventually(t, "all nodes have certificates", func() (bool, string) {

@@ -32,9 +32,7 @@ func TestSettingsOfTheMoment_Slow(t *testing.T) {
 		t.Helper()
 		dir := filepath.Join(t.TempDir(), name)
 		var r restoreResult
-		if err := n.JSON(t.Context(), &r, "restore", dir, "--name", name); err != nil {
-			t.Fatal(err)
-		}
+		noError(t, n.JSON(t.Context(), &r, "restore", dir, "--name", name))
 		if all := strings.Join(r.Notes, "\n"); strings.Contains(all, "configuration files are those") || !strings.Contains(all, notes) {
 			t.Errorf("%s: the notes are\n%s", name, all)
 		}
@@ -45,9 +43,7 @@ func TestSettingsOfTheMoment_Slow(t *testing.T) {
 		return c
 	}
 	copyOf("unloaded", "1", "4MB", "") // the server has not read its changed files yet
-	if err := s.Restart(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, s.Restart(t.Context()))
 	s.MustSQL(t, "postgres", "insert into t select 2", "select pg_create_restore_point('after')")
 	caughtUp(t, n, s)
 	copyOf("before", "1", "4MB", "")
@@ -85,9 +81,7 @@ func TestSettingsOfTheMoment_Slow(t *testing.T) {
 func appendTo(t *testing.T, path, text string) {
 	t.Helper()
 	f, err := os.OpenFile(path, os.O_APPEND|os.O_WRONLY, 0)
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	defer f.Close()
 	if _, err := f.WriteString(text); err != nil {
 		t.Fatal(err)
@@ -99,28 +93,20 @@ func TestTablespacesWhereTheyWere_Slow(t *testing.T) {
 	t.Parallel()
 	s := newPrimary(t)
 	space := filepath.Join(t.TempDir(), "fast")
-	if err := s.MakeDir(space); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, s.MakeDir(space))
 	s.MustSQL(t, "postgres", "create tablespace fast location '"+space+"'", "create table t tablespace fast as select generate_series(1, 1000) i")
 	n := newNode(t)
 	attach(t, n, s)
 	caughtUp(t, n, s)
-	if err := s.Kill9(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, s.Kill9(t.Context()))
 	entries, err := os.ReadDir(space)
 	if err != nil || len(entries) == 0 {
 		t.Fatal(len(entries), err)
 	}
 	for _, e := range entries {
-		if err := os.RemoveAll(filepath.Join(space, e.Name())); err != nil {
-			t.Fatal(err)
-		}
+		noError(t, os.RemoveAll(filepath.Join(space, e.Name())))
 	}
-	if err := os.RemoveAll(s.DataDir()); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, os.RemoveAll(s.DataDir()))
 	n.Must(t, "restore", s.DataDir(), "--tablespace-mapping", space+"="+space)
 	c := restoredServer(t, s.DataDir())
 	if got := c.MustSQL(t, "postgres", "select count(*), pg_tablespace_location((select oid from pg_tablespace where spcname = 'fast')) from t"); got[0][0] != "1000" || got[0][1] != space {
@@ -137,9 +123,7 @@ func TestSettingsOfAnUnprivilegedRole_Slow(t *testing.T) {
 	n := newNode(t)
 	n.Must(t, "attach", strings.Replace(s.URI("postgres"), "postgres@", "follower@", 1), "--wait", "--quiet")
 	s.MustSQL(t, "postgres", "alter system set app.tenant = 'new'", "alter system set standard_conforming_strings = off", "select pg_reload_conf()")
-	if err := s.WaitTrue(t.Context(), "select current_setting('app.tenant') = 'new'"); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, s.WaitTrue(t.Context(), "select current_setting('app.tenant') = 'new'"))
 	caughtUp(t, n, s)
 	dir := filepath.Join(t.TempDir(), "copy")
 	printed := n.Must(t, "restore", dir, "--in-place")

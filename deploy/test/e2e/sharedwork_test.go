@@ -32,9 +32,7 @@ func TestNodesShareTheWAL_Slow(t *testing.T) {
 
 	list := func() []nodeShare {
 		var list struct{ Nodes []nodeShare }
-		if err := nodes[0].JSON(t.Context(), &list, "node", "list"); err != nil {
-			t.Fatal(err)
-		}
+		noError(t, nodes[0].JSON(t.Context(), &list, "node", "list"))
 		return list.Nodes
 	}
 	s.MustSQL(t, "postgres", randomTable("t", 1000))
@@ -72,9 +70,7 @@ func awaitSharedArchiving(t *testing.T, nodes []*nodetest.Node, s *pgtest.Server
 	uploaded := func() (bytes []uint64) {
 		for _, n := range nodes {
 			b, err := n.Backups(t.Context())
-			if err != nil {
-				t.Fatal(err)
-			}
+			noError(t, err)
 			bytes = append(bytes, b.Uploaded)
 		}
 		return bytes

@@ -82,12 +82,8 @@ func fromTheStoreAlone(t *testing.T, settings map[string]string) *situation {
 			b.node.Must(t, "gc")
 		})
 		b.node.Kill9()
-		if err := s.primary.Stop(t.Context(), pgtest.Immediate); err != nil {
-			t.Fatal(err)
-		}
-		if err := os.RemoveAll(b.node.Data()); err != nil {
-			t.Fatal(err)
-		}
+		noError(t, s.primary.Stop(t.Context(), pgtest.Immediate))
+		noError(t, os.RemoveAll(b.node.Data()))
 		s.node = b.recovered(t)
 		waitReadable(t, s.node, end)
 	}
@@ -116,9 +112,7 @@ func afterFailover(t *testing.T, settings map[string]string) *situation {
 	s.happen = func(pg.LSN) {
 		servers.cut()
 		caughtUp(t, s.node, s.primary)
-		if err := s.primary.Stop(t.Context(), pgtest.Fast); err != nil {
-			t.Fatal(err)
-		}
+		noError(t, s.primary.Stop(t.Context(), pgtest.Fast))
 		servers.promote()
 		s.primary = servers.primary
 		onBranch(t, s.node, 2, 2)

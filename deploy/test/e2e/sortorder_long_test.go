@@ -39,9 +39,7 @@ var otherLibraries = []otherLibrary{
 func (o otherLibrary) start(t *testing.T) *pgtest.Server {
 	t.Helper()
 	script, err := filepath.Abs("otherlibc.sh")
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	wrapper := []string{"env", "TMPDIR=" + os.TempDir(), "EVERPAGE_TEST_SERVERS=" + os.Getenv("EVERPAGE_TEST_SERVERS"), script}
 	if o.musl {
 		wrapper = append(wrapper, "env", "LOCPATH=/bytewise")
@@ -81,9 +79,7 @@ func TestPrimaryWithAnotherCLibrary(t *testing.T) {
 	for _, o := range otherLibraries {
 		t.Run(o.name, func(t *testing.T) {
 			bin, err := pgtest.Fetch(t.Context(), o.major)
-			if err != nil {
-				t.Fatal(err)
-			}
+			noError(t, err)
 			s := libraryScene{undoScene: undoScene{T: t, node: newNode(t), primary: o.start(t), database: "shop"}, library: o, bin: bin}
 			s.home = newCloneHome(t, s.node)
 			s.common = []string{"--clones", s.home.Dir, "--pg-bin", bin}
@@ -173,14 +169,10 @@ func rebuildIn(t *testing.T, message string) string {
 func noticesAtLogin(t *testing.T, uri string) (notices string) {
 	t.Helper()
 	config, err := pgconn.ParseConfig(uri)
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	config.OnNotice = func(_ *pgconn.PgConn, n *pgconn.Notice) { notices += n.Message + "\n" + n.Hint + "\n" }
 	conn, err := pgconn.ConnectConfig(t.Context(), config)
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	conn.Close(t.Context())
 	return notices
 }
@@ -207,9 +199,7 @@ func (s libraryScene) testBranches() {
 	want(t, marked, "select count(*) from pg_index where indrelid = 'users'::regclass and indisvalid", "1")
 
 	script := filepath.Join(t.TempDir(), "init.sql")
-	if err := os.WriteFile(script, []byte(rebuild+";\nupdate users set note = 'masked';"), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, os.WriteFile(script, []byte(rebuild+";\nupdate users set note = 'masked';"), 0o600))
 	parent := d.branch(s.node, "create", "parent", "--database", "shop", "--init", script)
 	child := d.branch(s.node, "create", "child", "--from", "parent")
 	d.stop(syscall.SIGTERM)
@@ -257,17 +247,13 @@ func (s libraryScene) testRestore() {
 		}
 		flags = append(flags, "--allow-different-sort-order")
 	}
-	if err := s.primary.Stop(t.Context(), pgtest.Fast); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, s.primary.Stop(t.Context(), pgtest.Fast))
 	v := restoreSorted(t, s.node, flags...)
 	if v.SortOrder.Verdict != s.library.verdict {
 		t.Errorf("restore says %+v, want %s", v, s.library.verdict)
 	}
 	replacement, err := pgtest.Open(t.Context(), v.Dir, pgtest.Config{Major: s.library.major, Port: s.primary.Port(), Settings: primarySettings()})
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	pgtest.CloseWith(t, replacement)
 	found := mustQuery(t, replacement.URI("shop"), foundByKey)
 	if (found != "2000") != (s.library.verdict == "order_differs") {
@@ -317,9 +303,7 @@ func TestSortOrderOutlivesTheNodes(t *testing.T) {
 func TestSortOrderAcrossAPromotion(t *testing.T) {
 	primary := otherLibrary{major: 15, locale: "en_US.UTF-8", musl: true}.start(t)
 	standby, err := primary.Standby(t.Context(), "glibc", pgtest.Config{Settings: primarySettings()})
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	pgtest.CloseWith(t, standby)
 	n := newNode(t)
 	attach(t, n, primary)
@@ -329,9 +313,7 @@ func TestSortOrderAcrossAPromotion(t *testing.T) {
 	if v := restoreSorted(t, n); v.SortOrder.Verdict != "order_differs" {
 		t.Fatalf("restore says %+v", v)
 	}
-	if err := primary.Stop(t.Context(), pgtest.Fast); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, primary.Stop(t.Context(), pgtest.Fast))
 	standby.MustSQL(t, "shop", "select pg_promote()", "reindex database shop")
 	attach(t, n, standby)
 	caughtUp(t, n, standby)
@@ -358,9 +340,7 @@ func TestSortOrderChangesOnTheSource(t *testing.T) {
 			s.common = []string{"--clones", s.home.Dir}
 			s.node.Must(t, "attach", old.ConnString("postgres")+" user=follower", "--wait")
 			waitTrial(t, s.node)
-			if err := old.Stop(t.Context(), pgtest.Fast); err != nil {
-				t.Fatal(err)
-			}
+			noError(t, old.Stop(t.Context(), pgtest.Fast))
 			dir := filepath.Join(t.TempDir(), "data")
 			if way == "restore" {
 				dir = restoreSorted(t, s.node, "--in-place", "--allow-different-sort-order").Dir
@@ -369,9 +349,7 @@ func TestSortOrderChangesOnTheSource(t *testing.T) {
 			}
 			var err error
 			s.primary, err = pgtest.Open(t.Context(), dir, pgtest.Config{Major: 15, Port: old.Port(), Settings: primarySettings()})
-			if err != nil {
-				t.Fatal(err)
-			}
+			noError(t, err)
 			pgtest.CloseWith(t, s.primary)
 			s.testOldIndexes()
 		})
@@ -458,9 +436,7 @@ func TestRangePartitionsInAnotherOrder(t *testing.T) {
 
 	v := restoreSorted(t, s.node)
 	restored, err := pgtest.Open(t.Context(), v.Dir, pgtest.Config{Major: 15, Settings: primarySettings()})
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	pgtest.CloseWith(t, restored)
 	for database, query := range found {
 		want(t, restored.URI(database), query, "200")
@@ -486,9 +462,7 @@ func TestRangePartitionsInAnotherOrder(t *testing.T) {
 // testRefusedMoves runs the statement that moves rows where it would have side effects.
 func testRefusedMoves(t *testing.T, s *pgtest.Server, move string) {
 	conn, err := pgconn.Connect(t.Context(), s.URI("shop"))
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	defer conn.Close(t.Context())
 	for refusal, setup := range map[string]string{
 		"foreign key of its own": "create table direct (id text references low);",

@@ -76,9 +76,7 @@ type sortedRestore struct {
 func restoreSorted(t *testing.T, n *nodetest.Node, flags ...string) (v sortedRestore) {
 	t.Helper()
 	args := append([]string{"restore", filepath.Join(t.TempDir(), "new")}, flags...)
-	if err := n.JSON(t.Context(), &v, args...); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, n.JSON(t.Context(), &v, args...))
 	return v
 }
 
@@ -86,9 +84,7 @@ func restoreSorted(t *testing.T, n *nodetest.Node, flags ...string) (v sortedRes
 func waitTrial(t *testing.T, n *nodetest.Node) {
 	t.Helper()
 	client, err := n.Client()
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	defer client.Close()
 	eventually(t, "the primary has had its trial", func() (bool, string) {
 		latest, err := client.Snapshot(t.Context(), pageapi.Position{})

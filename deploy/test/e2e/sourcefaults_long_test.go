@@ -107,9 +107,7 @@ func TestSourcesUnderFaults(t *testing.T) {
 // neither then nor while a newer release repairs that source.
 func TestSourcesBesideAnUnknownRecord(t *testing.T) {
 	old, err := older()
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	f := newFleet(t, old, "EVERPAGE_REFUSE=Storage/TRUNCATE")
 	for _, name := range []string{"default", "billing", "shop"} {
 		f.add(name, f.newPrimary(pgtest.DefaultMajor))
@@ -325,9 +323,7 @@ type fleetGate struct {
 func newFleetGate(t *testing.T, primaryPort int) *fleetGate {
 	const limit = 4 << 20 // an empty cluster has over 20 MB
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	opened := make(chan struct{})
 	g := &fleetGate{port: listener.Addr().(*net.TCPAddr).Port, open: sync.OnceFunc(func() { close(opened) })}
 	t.Cleanup(func() { g.open(); listener.Close() })

@@ -95,9 +95,7 @@ func newFleet(t *testing.T, binary string, env ...string) *fleet {
 
 func (f *fleet) must(err error) {
 	f.t.Helper()
-	if err != nil {
-		f.t.Fatal(err)
-	}
+	noError(f.t, err)
 }
 
 // await is eventually with longer pauses, for conditions that take a process or several calls to check.

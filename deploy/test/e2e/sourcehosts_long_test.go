@@ -106,9 +106,7 @@ func (m *movingSources) verify() {
 		primary.MustSQL(m.t, "postgres", "update f0 set v = md5(v) where i % 3 = 0")
 		at := caughtUp(m.t, m.host(source), primary)
 		sum, _, err := m.host(source).Digest(m.t.Context(), at)
-		if err != nil {
-			m.t.Fatal(err)
-		}
+		noError(m.t, err)
 		m.digests = append(m.digests, movingDigest{source, at, sum})
 	}
 }
@@ -194,9 +192,7 @@ func TestSourcesMoveBetweenNodes(t *testing.T) {
 	delete(m.nodes, lead)
 	m.settle("the dead host is replaced", 1, 1, 2)
 	commit()
-	if err := dead.StartAgain(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, dead.StartAgain(t.Context()))
 	m.nodes[lead] = dead
 	m.settle("the node is back", 1, 1, 1, 1)
 	m.verify()
@@ -207,21 +203,15 @@ func TestSourcesMoveBetweenNodes(t *testing.T) {
 	waitState(t, leaving, "streaming", "")
 	staying.Kill9()
 	commit()
-	if err := shop.Stop(t.Context(), pgtest.Fast); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, shop.Stop(t.Context(), pgtest.Fast))
 	leaving.Kill9()
-	if err := staying.StartAgain(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, staying.StartAgain(t.Context()))
 	eventually(t, "one replica is enough", func() (bool, string) { // there may be no leader yet
 		r := m.nodes[hosts[0]].Run(t.Context(), "cluster", "set", "replicas", "1")
 		return r.Code == 0, r.Stderr
 	})
 	settled(t, staying, map[string]int{hosts[0]: 4, hosts[1]: 0})
-	if err := leaving.StartAgain(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, leaving.StartAgain(t.Context()))
 	eventually(t, "the other host leaves", func() (bool, string) { return slices.Equal(m.hosts("shop"), hosts[:1]), fmt.Sprint(m.hosts("shop")) })
 
 	// The remaining host goes on alone, but only after the source that it lacks is given up by name.
@@ -231,9 +221,7 @@ func TestSourcesMoveBetweenNodes(t *testing.T) {
 	alone := []string{"node", "force-new-cluster", "--data", staying.Data(), "--node", hosts[0]}
 	refused(t, m.nodes[hosts[0]], 1, []string{"--abandon-source old"}, alone...)
 	m.nodes[hosts[0]].Must(t, append(alone, "--abandon-source", "old")...)
-	if err := staying.StartAgain(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, staying.StartAgain(t.Context()))
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	defer cancel()
 	if r, err := staying.CompareStopped(ctx, shop.DataDir()); err != nil || !r.OK() || r.Final.Pages == 0 {

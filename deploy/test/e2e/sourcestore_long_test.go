@@ -34,9 +34,7 @@ type sharedStore struct {
 // config is that of a node whose hours can be shortened.
 func (s *sharedStore) config(args ...string) nodetest.Config {
 	self, err := os.Executable()
-	if err != nil {
-		s.t.Fatal(err)
-	}
+	noError(s.t, err)
 	return nodetest.Config{Binary: everpage, Data: filepath.Join(s.t.TempDir(), "node"), Command: []string{self}, Env: []string{hourEnv + "=1h"}, Args: s.args(args...)}
 }
 
@@ -52,9 +50,7 @@ func (s *sharedStore) change(n *nodetest.Node, name string) {
 	at := caughtUp(s.t, n, s.primaries[name])
 	n.Must(s.t, "backup", "now")
 	sum, _, err := n.Digest(s.t.Context(), at)
-	if err != nil {
-		s.t.Fatal(err)
-	}
+	noError(s.t, err)
 	s.digests[name] = map[pg.LSN]uint64{at: sum}
 }
 
@@ -70,9 +66,7 @@ func (s *sharedStore) compare(n *nodetest.Node, names ...string) {
 
 func (s *sharedStore) glob(pattern string) []string {
 	found, err := filepath.Glob(filepath.Join(s.dir, pattern))
-	if err != nil {
-		s.t.Fatal(err)
-	}
+	noError(s.t, err)
 	return found
 }
 
@@ -81,9 +75,7 @@ func (s *sharedStore) awaitRoot(name string, removed bool) {
 	s.t.Helper()
 	keys, keysErr := store.ReadKeys(s.keys)
 	files, err := store.OpenFile(s.dir)
-	if err := errors.Join(keysErr, err); err != nil {
-		s.t.Fatal(err)
-	}
+	noError(s.t, errors.Join(keysErr, err))
 	eventually(s.t, "the root of "+name+" is written", func() (bool, string) {
 		dirs := s.glob("sources/" + name + ".*")
 		if len(dirs) != 1 {
@@ -98,13 +90,9 @@ func (s *sharedStore) awaitRoot(name string, removed bool) {
 func (s *sharedStore) phases(n *nodetest.Node) map[string]string {
 	s.t.Helper()
 	admin, _, err := newClient(s.t, n).Admin(s.t.Context())
-	if err != nil {
-		s.t.Fatal(err)
-	}
+	noError(s.t, err)
 	resp, err := admin.ListSources(s.t.Context(), &pb.ListSourcesRequest{})
-	if err != nil {
-		s.t.Fatal(err)
-	}
+	noError(s.t, err)
 	phases := map[string]string{}
 	for _, source := range resp.Sources {
 		phases[source.Name] = source.Phase
@@ -125,9 +113,7 @@ func TestSourcesInTheObjectStore(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
 	s := &sharedStore{t: t, dir: t.TempDir(), keys: filepath.Join(t.TempDir(), "keys"), primaries: map[string]*pgtest.Server{}, digests: map[string]map[pg.LSN]uint64{}}
-	if err := store.AddKey(s.keys, "first"); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, store.AddKey(s.keys, "first"))
 	old, names := nodetest.New(t, s.config()), []string{"billing", "crm", "default"}
 	for _, name := range names {
 		s.primaries[name] = newPrimary(t, map[string]string{"autovacuum": "off"})
@@ -148,9 +134,7 @@ func TestSourcesInTheObjectStore(t *testing.T) {
 	billing.Must(t, "retention", "set", "9d", "--yes")
 	billing.Must(t, "keep", "add", "audit")
 	lease, err := newClient(t, billing).Lease(ctx, pageapi.Lease{Pos: pageapi.Position{Branch: 4, LSN: caughtUp(t, billing, s.primaries["billing"])}}, time.Hour)
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	for _, name := range names {
 		s.change(old, name)
 		old.Source(name).Must(t, "gc")
@@ -191,17 +175,13 @@ func TestSourcesInTheObjectStore(t *testing.T) {
 
 	// The first recovery fails halfway, at the last source, and is repeated. The old node still runs.
 	layers := s.glob("sources/crm.*/layers")[0]
-	if err := os.Rename(layers, layers+".away"); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, os.Rename(layers, layers+".away"))
 	cfg := s.config("--node", "second", "--recover")
 	if n, err := nodetest.Start(ctx, cfg); err == nil || !strings.Contains(err.Error(), "--recover-skip crm.") {
 		n.Kill9()
 		t.Fatalf("a recovery without the layers of one source: %v", err)
 	}
-	if err := os.Rename(layers+".away", layers); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, os.Rename(layers+".away", layers))
 	for _, name := range []string{"billing", "default"} {
 		refused(t, old.Source(name), 1, []string{"belongs to another cluster"}, "backup", "now")
 		refused(t, old.Source(name), 1, []string{"belongs to another cluster"}, "gc")
@@ -235,9 +215,7 @@ func TestSourcesInTheObjectStore(t *testing.T) {
 		second.Kill9()
 		second.SetBinary(everpage, hourEnv+"="+hour)
 		second.SetArgs(s.args(append(args, "--node", "second")...)...)
-		if err := second.StartAgain(ctx); err != nil {
-			t.Fatal(err)
-		}
+		noError(t, second.StartAgain(ctx))
 	}
 	restart("50ms")
 	s.awaitPhases(second, map[string]string{"billing": "following"})
@@ -265,9 +243,7 @@ func TestSourcesInTheObjectStore(t *testing.T) {
 	// The backup is lost, and rebuilt.
 	restored(t, third.Source("billing"))
 	third.Kill9()
-	if err := errors.Join(os.Rename(s.dir, filepath.Join(t.TempDir(), "lost")), third.StartAgain(ctx)); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, errors.Join(os.Rename(s.dir, filepath.Join(t.TempDir(), "lost")), third.StartAgain(ctx)))
 	refused(t, third.Source("crm"), 5, []string{"--rebuild"}, "backup", "now")
 	third.Source("crm").Must(t, "backup", "now", "--rebuild")
 	for _, name := range []string{"billing", "crm"} {

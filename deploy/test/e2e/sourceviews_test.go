@@ -65,9 +65,7 @@ func TestViewsOfTwoSources_Slow(t *testing.T) {
 	metrics("everpage_following 1", `everpage_following{source="billing"} 1`, `everpage_source_running{source="billing"} 1`, `everpage_source_hosts_up{source="billing"} 1`)
 	lacks(ask(t, http, "/metrics", 200, "everpage_leader 1"), `everpage_leader{`)
 
-	if err := second.Stop(t.Context(), pgtest.Immediate); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, second.Stop(t.Context(), pgtest.Immediate))
 	shows(t, n, 0, "source list", `^default +streaming `, `^billing +waiting `, `^billing: \S`)
 	lacks(shows(t, n, 1, doctor, `^FAULT +primary, source billing: `, `everpage attach --source billing CONNINFO`), "FAULT  primary, source default")
 	metrics("everpage_following 1", `everpage_following{source="billing"} 0`, `everpage_attached{source="billing"} 1`)
@@ -76,22 +74,14 @@ func TestViewsOfTwoSources_Slow(t *testing.T) {
 	}
 
 	// A file in place of its page store keeps the source from starting.
-	if err := n.Stop(); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, n.Stop())
 	stores, err := filepath.Glob(filepath.Join(n.Data(), "sources", "billing.*", "store"))
 	if err != nil || len(stores) != 1 {
 		t.Fatal(stores, err)
 	}
-	if err := os.RemoveAll(stores[0]); err != nil {
-		t.Fatal(err)
-	}
-	if err := os.WriteFile(stores[0], nil, 0o600); err != nil {
-		t.Fatal(err)
-	}
-	if err := n.StartAgain(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, os.RemoveAll(stores[0]))
+	noError(t, os.WriteFile(stores[0], nil, 0o600))
+	noError(t, n.StartAgain(t.Context()))
 	shows(t, n, 0, "status", `^state +streaming$`, `^billing +unavailable `, `^billing: stopped on node node1: \S`)
 	shows(t, n, 1, doctor, `^FAULT +sources, source billing, node1: the source has stopped`)
 	shows(t, n, 1, doctor+" --source billing", `^FAULT +sources, source billing, node1: the source has stopped`)

@@ -20,12 +20,8 @@ func withPatience(t *testing.T) context.Context {
 // writeForServer writes a file that the server's account can read.
 func writeForServer(t *testing.T, path, text string) {
 	t.Helper()
-	if err := os.WriteFile(path, []byte(text), 0o644); err != nil {
-		t.Fatal(err)
-	}
-	if err := os.Chmod(path, 0o644); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, os.WriteFile(path, []byte(text), 0o644))
+	noError(t, os.Chmod(path, 0o644))
 }
 
 // loadHBA makes a server admit postgres, and others by these rules.
@@ -34,9 +30,7 @@ func loadHBA(t *testing.T, s *pgtest.Server, rules string) {
 	const loaded = "select pg_conf_load_time()"
 	before := s.MustSQL(t, "postgres", loaded)[0][0]
 	writeForServer(t, filepath.Join(s.DataDir(), "pg_hba.conf"), "local all all trust\nhost all,replication postgres 127.0.0.1/32 trust\n"+rules+"\n")
-	if err := s.Reload(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, s.Reload(t.Context()))
 	eventually(t, "the server has read its files", func() (bool, string) { return s.MustSQL(t, "postgres", loaded)[0][0] != before, before })
 }
 
@@ -98,9 +92,7 @@ func testPrimaryHBA(t *testing.T, n *nodetest.Node, s *pgtest.Server, p sqlProxy
 
 	// The node keeps streaming, but can no longer ask for the file.
 	writeForServer(t, filepath.Join(s.DataDir(), "pg_hba.conf"), "local all all trust\nhost replication postgres 127.0.0.1/32 trust\n")
-	if err := s.Reload(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, s.Reload(t.Context()))
 	eventually(t, "a warning that the last known rules apply", func() (bool, string) {
 		return loginState(t, p.port, "ann", "shop@logins") == "ok" && strings.Contains(p.log(), "last known version applies") && strings.Contains(p.log(), "--hba"), p.log()
 	})

@@ -78,9 +78,7 @@ func TestSQLLimitsAndClients_Slow(t *testing.T) {
 		writer := sessionAs(t, p.port, "postgres", "shop@m0")
 		leader := sessionAs(t, p.port, "app", "shop@m0")
 		results, err := leader.Exec(t.Context(), "begin isolation level repeatable read; select pg_export_snapshot()").ReadAll()
-		if err != nil {
-			t.Fatal(err)
-		}
+		noError(t, err)
 		if _, err := writer.Exec(t.Context(), "create temp table x (); delete from a").ReadAll(); err != nil {
 			t.Fatal(err)
 		}
@@ -110,9 +108,7 @@ func TestSQLLimitsAndClients_Slow(t *testing.T) {
 		want(t, conninfoAs(p.port, "other", "shop@m2"), "select count(*) from a", "100")
 		// Those that were written to are all still there.
 		var m1 struct{ LSN string }
-		if err := n.JSON(t.Context(), &m1, "lsn", "--name", "m1"); err != nil {
-			t.Fatal(err)
-		}
+		noError(t, n.JSON(t.Context(), &m1, "lsn", "--name", "m1"))
 		written := slices.DeleteFunc(h.list(t), func(c clone.State) bool { return c.LSN.String() != m1.LSN })
 		if len(running()) > maxServers || len(written) != maxServers {
 			t.Errorf("%d servers run, and the clones are %+v", len(running()), h.list(t))

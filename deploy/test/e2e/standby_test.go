@@ -28,9 +28,7 @@ func TestBaseBackupOfNow_Slow(t *testing.T) {
 		t.Errorf("%s, %v", out, err)
 	}
 	s, err := pgtest.Open(ctx, dir, pgtest.Config{Dir: t.TempDir()})
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	pgtest.CloseWith(t, s)
 	for _, sql := range []string{"insert into later values (3)", "select pg_switch_wal()", "insert into later values (4)"} {
 		primary.MustSQL(t, "shop", sql)
@@ -59,9 +57,7 @@ func TestNewStandby_Slow(t *testing.T) {
 		dir := filepath.Join(t.TempDir(), c.name)
 		n.Must(t, append([]string{"restore", dir, "--standby"}, c.args...)...)
 		s, err := pgtest.Open(t.Context(), dir, pgtest.Config{Dir: t.TempDir()})
-		if err != nil {
-			t.Fatal(err)
-		}
+		noError(t, err)
 		pgtest.CloseWith(t, s)
 		primary.MustSQL(t, "shop", "insert into later select max(a) + 1 from later")
 		want := primary.MustSQL(t, "shop", "select max(a) from later")[0][0]
@@ -108,9 +104,7 @@ func recoveryIsCutOff(t *testing.T, n *nodetest.Node, primary *pgtest.Server) {
 	ctx := t.Context()
 	check := func(err error) {
 		t.Helper()
-		if err != nil {
-			t.Fatal(err)
-		}
+		noError(t, err)
 	}
 	dir := filepath.Join(t.TempDir(), "recovering")
 	n.Must(t, "restore", dir, "--standby")

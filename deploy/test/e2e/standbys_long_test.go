@@ -214,9 +214,7 @@ func newStandbyWorld(t *testing.T) *standbyWorld {
 
 func (w *standbyWorld) must(err error) {
 	w.t.Helper()
-	if err != nil {
-		w.t.Fatal(err)
-	}
+	noError(w.t, err)
 }
 
 // try runs a command that knows all nodes.

@@ -24,9 +24,7 @@ func TestStandbyOutlivesPrimaryAndNode(t *testing.T) {
 	primary := smallSegmentPrimary(t, 0)
 	attach(t, nodes[0], primary)
 	base := filepath.Join(t.TempDir(), "base")
-	if err := primary.Basebackup(ctx, base); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, primary.Basebackup(ctx, base))
 	for _, n := range nodes {
 		caughtUp(t, n, primary)
 	}
@@ -59,9 +57,7 @@ func TestStandbyOutlivesPrimaryAndNode(t *testing.T) {
 	stallWALSenders(t, primary, "application_name <> 'streaming'")
 	primary.MustSQL(t, "postgres", "insert into log select g, md5(g::text) from generate_series(1, 1000) g")
 	waitDigest(t, "the streaming standby", standbys["streaming"], primary)
-	if err := primary.Kill9(ctx); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, primary.Kill9(ctx))
 	nodes[0].Kill9() // the only one that restore was given
 	for _, n := range nodes[1:] {
 		waitState(t, n, "waiting", "")
@@ -76,12 +72,8 @@ func TestStandbyOutlivesPrimaryAndNode(t *testing.T) {
 			t.Errorf("the unfinished segment %s was archived", unfinished)
 		}
 		s.MustSQL(t, "postgres", "select pg_promote()")
-		if err := s.Kill9(ctx); err != nil {
-			t.Fatal(err)
-		}
-		if err := s.StartAgain(ctx); err != nil {
-			t.Fatal(err)
-		}
+		noError(t, s.Kill9(ctx))
+		noError(t, s.StartAgain(ctx))
 		if got := s.MustSQL(t, "postgres", "select ("+logDigest+") || ', ' || pg_is_in_recovery()")[0][0]; got != rows+", false" {
 			t.Errorf("%s after its promotion and a crash: %s, want %s", name, got, rows)
 		}
@@ -103,17 +95,11 @@ func TestTimelinesAfterRestoresInPlace_Slow(t *testing.T) {
 	primary := smallSegmentPrimary(t, port, pgtest.ArchiveSettings(archive))
 	attach(t, n, primary)
 	base := filepath.Join(t.TempDir(), "base")
-	if err := primary.Basebackup(ctx, base); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, primary.Basebackup(ctx, base))
 	behind, err := primary.Standby(ctx, "behind", pgtest.Config{Dir: t.TempDir(), Settings: map[string]string{"restore_command": fetchCommand(n.Address())}})
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	pgtest.CloseWith(t, behind)
-	if err := behind.Stop(ctx, pgtest.Fast); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, behind.Stop(ctx, pgtest.Fast))
 	// These two look for a newer timeline at their start, when there is none. Their first fetch of a segment after the
 	// backup's is held back until the cluster follows the restored primary.
 	gate := filepath.Join(sharedDirectory(t), "open")
@@ -139,9 +125,7 @@ func TestTimelinesAfterRestoresInPlace_Slow(t *testing.T) {
 		if round == 0 {
 			firstFork = good
 			bin, err := pgtest.Fetch(ctx, primary.Major())
-			if err != nil {
-				t.Fatal(err)
-			}
+			noError(t, err)
 			h.create(t, "look", "--lsn", good, "--pg-bin", bin)
 		} else {
 			// Timeline 3 is a plain copy's, 4 is never started, and 5 is tried on another port, where it archives its history.
@@ -151,15 +135,11 @@ func TestTimelinesAfterRestoresInPlace_Slow(t *testing.T) {
 			n.Must(t, "restore", dir, "--in-place", "--lsn", good, "--quiet")
 			tried := mustOpenDirectory(t, dir, 0, nil)
 			waitArchived(t, tried)
-			if err := tried.Stop(ctx, pgtest.Immediate); err != nil {
-				t.Fatal(err)
-			}
+			noError(t, tried.Stop(ctx, pgtest.Immediate))
 		}
 		dir := filepath.Join(t.TempDir(), "primary")
 		n.Must(t, "restore", dir, "--in-place", "--lsn", good, "--quiet")
-		if err := primary.Stop(ctx, pgtest.Immediate); err != nil {
-			t.Fatal(err)
-		}
+		noError(t, primary.Stop(ctx, pgtest.Immediate))
 		primary = mustOpenDirectory(t, dir, port, nil)
 		onBranch(t, n, uint32(round+2), timeline)
 	}
@@ -167,9 +147,7 @@ func TestTimelinesAfterRestoresInPlace_Slow(t *testing.T) {
 	caughtUp(t, n, primary)
 	const rows = "3 rows, sum 103"
 
-	if err := os.WriteFile(gate, nil, 0o644); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, os.WriteFile(gate, nil, 0o644))
 	waitDigest(t, "a lagging standby", lagging["latest"], primary)
 	eventually(t, "a standby that is pinned to timeline 1 replays the delete", func() (bool, string) {
 		got, err := lagging["current"].Value(ctx, "postgres", "select count(*) = 0 and pg_last_wal_replay_lsn() > '"+firstFork+"' from log")
@@ -181,9 +159,7 @@ func TestTimelinesAfterRestoresInPlace_Slow(t *testing.T) {
 	n.Must(t, "restore", dir, "--standby", "--quiet")
 	waitDigest(t, "a new standby", mustOpenDirectory(t, dir, 0, nil), primary)
 
-	if err := behind.StartAgain(ctx); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, behind.StartAgain(ctx))
 	waitDigest(t, "a standby from timeline 1", behind, primary)
 
 	finishSegment(t, primary)
@@ -232,9 +208,7 @@ func TestNewStandbyNeedsItsWAL_Slow(t *testing.T) {
 
 	if os.Geteuid() == 0 { // nobody else restores for another user
 		hidden := filepath.Join(t.TempDir(), "everpage")
-		if err := errors.Join(os.Link(everpage, hidden), os.Chmod(filepath.Dir(hidden), 0o700)); err != nil {
-			t.Fatal(err)
-		}
+		noError(t, errors.Join(os.Link(everpage, hidden), os.Chmod(filepath.Dir(hidden), 0o700)))
 		out, err := exec.Command(hidden, "restore", filepath.Join(primary.SocketDir(), "standby"), "--standby", "--server", n.Address()).CombinedOutput()
 		if err == nil || !strings.Contains(string(out), "cannot run "+hidden) {
 			t.Errorf("a standby whose owner cannot run its restore_command: %s, error: %v", out, err)
@@ -242,9 +216,7 @@ func TestNewStandbyNeedsItsWAL_Slow(t *testing.T) {
 	}
 
 	open, err := primary.Conn(ctx, "postgres")
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	defer open.Close(ctx)
 	if _, err := open.Exec(ctx, "begin;"+strings.Repeat("savepoint s; insert into log values (1);", 70)); err != nil {
 		t.Fatal(err)
@@ -287,15 +259,11 @@ func TestStreamingFromSQLOverFailovers_Slow(t *testing.T) {
 	receiver := startWALReceiver(t, primary, from)
 	for round := range 2 {
 		next, err := primary.Standby(ctx, "next", pgtest.Config{Dir: t.TempDir(), Port: ports[(round+1)%2]})
-		if err != nil {
-			t.Fatal(err)
-		}
+		noError(t, err)
 		pgtest.CloseWith(t, next)
 		primary.MustSQL(t, "postgres", "insert into log values (1)")
 		waitDigest(t, "the standby", standby, primary)
-		if err := primary.Stop(ctx, pgtest.Fast); err != nil {
-			t.Fatal(err)
-		}
+		noError(t, primary.Stop(ctx, pgtest.Fast))
 		primary = next
 		primary.MustSQL(t, "postgres", "select pg_promote()", "insert into log values (2)")
 		waitDigest(t, "the standby, after a failover,", standby, primary)
@@ -324,9 +292,7 @@ func TestStreamingFromSQLAfterTwoForks_Slow(t *testing.T) {
 	for i, target := range []string{targets[1], targets[0]} {
 		dir := filepath.Join(t.TempDir(), "primary")
 		n.Must(t, "restore", dir, "--in-place", "--lsn", target, "--quiet")
-		if err := primary.Stop(ctx, pgtest.Immediate); err != nil {
-			t.Fatal(err)
-		}
+		noError(t, primary.Stop(ctx, pgtest.Immediate))
 		primary = mustOpenDirectory(t, dir, port, nil)
 		onBranch(t, n, uint32(i+2), uint32(i+2))
 	}

@@ -55,9 +55,7 @@ func TestStoreFaults(t *testing.T) {
 		}
 	}
 	s3 := s3test.New(t, t.TempDir())
-	if err := s3.Bucket("history"); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, s3.Bucket("history"))
 	proxy := s3test.NewProxy(t, s3)
 	args := []string{"--archive-every", "200ms", "--backup-every", "1s", "--memtable-size", "1000000", "--gc-grace", "1s", "--wal-keep-size", "1"}
 	n := nodetest.New(t, nodetest.Config{Binary: everpage, Data: filepath.Join(t.TempDir(), "node"), Env: s3.Env(),
@@ -127,9 +125,7 @@ func TestStoreFaults(t *testing.T) {
 	eventually(t, "nothing is left over", func() (bool, string) {
 		n.Must(t, "gc")
 		var v struct{ Notes []string }
-		if err := n.JSON(t.Context(), &v, "verify"); err != nil {
-			t.Fatal(err)
-		}
+		noError(t, n.JSON(t.Context(), &v, "verify"))
 		return !strings.Contains(fmt.Sprint(v.Notes), "orphan"), fmt.Sprint(v.Notes)
 	})
 	want := recordedDigests(t, n, random, first, end, 3)
@@ -169,9 +165,7 @@ func TestPausedNodes(t *testing.T) {
 	t.Parallel()
 	random := randtest.New(t)
 	s3 := s3test.New(t, t.TempDir())
-	if err := s3.Bucket("history"); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, s3.Bucket("history"))
 	args := []string{"--store", s3.URL("history", "cluster"), "--archive-every", "200ms", "--backup-every", "1s", "--memtable-size", "1000000", "--gc-grace", "1s", "--dead-after", "60s"}
 	c, err := nodetest.StartCluster(t.Context(), 3, nodetest.Config{Binary: everpage, Data: t.TempDir(), Env: s3.Env(), Args: append([]string{"--segment-blocks", "64"}, args...)},
 		func(i int, c *nodetest.Config) {
@@ -179,18 +173,14 @@ func TestPausedNodes(t *testing.T) {
 				c.Args = append(c.Args, "--shards", "8")
 			}
 		})
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	t.Cleanup(func() { c.Close() })
 	s := newPrimary(t)
 	pgbench(t, s, "-i", "-s", "1")
 	attach(t, c.Nodes[0], s)
 	ctx, cancel := context.WithTimeout(t.Context(), 5*patience)
 	defer cancel()
-	if err := c.Settled(ctx, 24); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, c.Settled(ctx, 24))
 	first := caughtUp(t, c.Nodes[0], s)
 	stop := background(t, s, "60")
 	for range 4 {
@@ -203,9 +193,7 @@ func TestPausedNodes(t *testing.T) {
 			c.Nodes[old].Run(ctx, "backup", "now", "--timeout", "5s")
 		}()
 		wait(t, time.Duration(random.IntN(300))*time.Millisecond)
-		if err := c.Nodes[old].Signal(syscall.SIGSTOP); err != nil {
-			t.Fatal(err)
-		}
+		noError(t, c.Nodes[old].Signal(syscall.SIGSTOP))
 		eventually(t, "another node leads", func() (bool, string) {
 			list, err := other.Members(ctx)
 			for i, m := range list {
@@ -223,9 +211,7 @@ func TestPausedNodes(t *testing.T) {
 			isPartial := g.Code == 1 && strings.Contains(g.Stderr, away) && strings.Contains(g.Stdout, "objects in the object store removed")
 			return g.Code == 0 || isPartial, r.Stderr + g.Stdout + g.Stderr
 		})
-		if err := c.Nodes[old].Signal(syscall.SIGCONT); err != nil {
-			t.Fatal(err)
-		}
+		noError(t, c.Nodes[old].Signal(syscall.SIGCONT))
 		c.Nodes[old].Run(ctx, "gc", "--timeout", "5s")
 		<-stopped
 	}
@@ -245,15 +231,11 @@ func TestPausedNodes(t *testing.T) {
 
 	// The whole cluster sleeps, and somebody recovers from its store. Awake again it finds that it is no longer the one that writes there.
 	for _, n := range c.Nodes {
-		if err := n.Signal(syscall.SIGSTOP); err != nil {
-			t.Fatal(err)
-		}
+		noError(t, n.Signal(syscall.SIGSTOP))
 	}
 	fresh := nodetest.New(t, nodetest.Config{Binary: everpage, Data: filepath.Join(t.TempDir(), "recovered"), Env: s3.Env(), Args: append([]string{"--node", "fresh", "--recover"}, args...)})
 	for _, n := range c.Nodes {
-		if err := n.Signal(syscall.SIGCONT); err != nil {
-			t.Fatal(err)
-		}
+		noError(t, n.Signal(syscall.SIGCONT))
 	}
 	pgbench(t, s, "-n", "-c", "2", "-t", "100")
 	eventually(t, "the former cluster is refused", func() (bool, string) {

@@ -30,22 +30,16 @@ func corruptFiles(t *testing.T, paths ...string) {
 	t.Helper()
 	for _, path := range paths {
 		b, err := os.ReadFile(path)
-		if err != nil {
-			t.Fatal(err)
-		}
+		noError(t, err)
 		b[len(b)/2] ^= 0xFF
-		if err := os.WriteFile(path, b, 0o600); err != nil {
-			t.Fatal(err)
-		}
+		noError(t, os.WriteFile(path, b, 0o600))
 	}
 }
 
 func removeFiles(t *testing.T, paths ...string) {
 	t.Helper()
 	for _, path := range paths {
-		if err := os.Remove(path); err != nil {
-			t.Fatal(err)
-		}
+		noError(t, os.Remove(path))
 	}
 }
 
@@ -56,16 +50,12 @@ func TestNodesRepairTheStore_Slow(t *testing.T) {
 	args := []string{"--store", "file://" + dir, "--backup-every", "1h", "--archive-every", "1h", "--replicas", "2"}
 	s, nodes := newSmallSegmentPrimary(t), newCluster(t, 3, args...)
 	attach(t, nodes[0], s)
-	if err := (&nodetest.Cluster{Nodes: nodes}).Settled(t.Context(), 2*8); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, (&nodetest.Cluster{Nodes: nodes}).Settled(t.Context(), 2*8))
 	s.MustSQL(t, "postgres", "create table t as select generate_series(1, 1000) i")
 	end := caughtUp(t, nodes[0], s)
 	nodes[0].Must(t, "backup", "now")
 	sum, _, err := nodes[0].Digest(t.Context(), end)
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	all := func() (paths []string) {
 		for _, kind := range []string{"layers", "manifests", "wal"} {
 			paths = append(paths, objectFiles(t, filepath.Join(dir, kind))...)

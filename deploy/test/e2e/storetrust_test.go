@@ -63,9 +63,7 @@ func TestStoreIsTestedBeforeUse_Slow(t *testing.T) {
 
 	bucket.SetQuirk(s3test.RejectsConditions)
 	statusWarns(t, n, "not advancing", false)
-	if err := errors.Join(n.Stop(), n.StartAgain(t.Context())); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, errors.Join(n.Stop(), n.StartAgain(t.Context())))
 	statusWarns(t, n, "If-None-Match", true)
 	if f := diagnosed(t, n, "object store", "cannot be relied on"); !strings.Contains(f.Cause, "If-None-Match") {
 		t.Errorf("%+v", f)
@@ -73,14 +71,10 @@ func TestStoreIsTestedBeforeUse_Slow(t *testing.T) {
 	s.MustSQL(t, "postgres", "create table t as select generate_series(1, 1000) i")
 	at := caughtUp(t, n, s)
 	want, _, err := n.Digest(t.Context(), at)
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	n.Must(t, "backup", "now")
 	n.Kill9()
-	if err := s.Stop(t.Context(), pgtest.Fast); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, s.Stop(t.Context(), pgtest.Fast))
 
 	// The bucket lists the newest root first.
 	recovered := nodetest.New(t, config("--recover"))
@@ -108,9 +102,7 @@ func filesContaining(t *testing.T, dir, text string) (paths []string) {
 		}
 		return err
 	})
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	return paths
 }
 
@@ -127,9 +119,7 @@ func TestDirectoryStore(t *testing.T) {
 	n := newNode(t, "--store", "file://"+dir, "--shards", "2", "--archive-every", "200ms")
 	restart := func(meanwhile func() error) {
 		t.Helper()
-		if err := errors.Join(n.Stop(), meanwhile(), n.StartAgain(t.Context())); err != nil {
-			t.Fatal(err)
-		}
+		noError(t, errors.Join(n.Stop(), meanwhile(), n.StartAgain(t.Context())))
 	}
 	n.Must(t, "attach", uri("first^Hunter2", "postgres"), "--wait", "--quiet")
 	caughtUp(t, n, s)
@@ -169,9 +159,7 @@ func TestDirectoryStore(t *testing.T) {
 		s.MustSQL(t, "postgres", "create table t as select generate_series(1, 1000) i", "select pg_switch_wal()")
 		statusWarns(t, n, "mount it", true)
 		diagnosed(t, n, "object store", "cannot use the object store")
-		if err := errors.Join(os.Remove(dir), os.Rename(dir+".away", dir)); err != nil { // Remove fails unless it is still empty
-			t.Fatal(err)
-		}
+		noError(t, errors.Join(os.Remove(dir), os.Rename(dir+".away", dir))) // Remove fails unless it is still empty
 		statusWarns(t, n, "not advancing", false)
 		caughtUp(t, n, s)
 		n.Must(t, "backup", "now")
@@ -226,14 +214,10 @@ func TestRebuildLostBackup_Slow(t *testing.T) {
 		return len(l.Branches) == 1 && l.Branches[0].Newest >= at, fmt.Sprintf("%+v", l)
 	})
 	want, _, err := n.Digest(t.Context(), at)
-	if err := errors.Join(err, s.Stop(t.Context(), pgtest.Fast), os.Rename(dir, dir+".lost")); err != nil { // no more WAL prompts an upload
-		t.Fatal(err)
-	}
+	noError(t, errors.Join(err, s.Stop(t.Context(), pgtest.Fast), os.Rename(dir, dir+".lost"))) // no more WAL prompts an upload
 	refused(t, n, 5, []string{"backup now --rebuild"}, "backup", "now")
 	refused(t, n, 1, []string{"restart it"}, "backup", "now", "--rebuild")
-	if err := errors.Join(other.Stop(), n.Stop(), n.StartAgain(t.Context()), other.StartAgain(t.Context())); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, errors.Join(other.Stop(), n.Stop(), n.StartAgain(t.Context()), other.StartAgain(t.Context())))
 	eventually(t, "the backup is rebuilt", func() (bool, string) { // the nodes may not have found each other yet
 		r := n.Run(t.Context(), "backup", "now", "--rebuild")
 		return r.Code == 0, r.Stderr

@@ -29,9 +29,7 @@ type resolved struct {
 func lsn(t *testing.T, n *nodetest.Node, args ...string) resolved {
 	t.Helper()
 	var r resolved
-	if err := n.JSON(t.Context(), &r, append([]string{"lsn"}, args...)...); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, n.JSON(t.Context(), &r, append([]string{"lsn"}, args...)...))
 	return r
 }
 
@@ -49,9 +47,7 @@ type xactEnd struct {
 func xactEnds(t *testing.T, dir string, from, to pg.LSN) []xactEnd {
 	t.Helper()
 	reader, closer, err := waldump.Open(dir, from, to)
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	defer closer.Close()
 	var all []xactEnd
 	for {
@@ -59,9 +55,7 @@ func xactEnds(t *testing.T, dir string, from, to pg.LSN) []xactEnd {
 		if errors.As(err, new(*wal.EndError)) || err == nil && rec.Start >= to {
 			return all
 		}
-		if err != nil {
-			t.Fatal(err)
-		}
+		noError(t, err)
 		const commit, abort = 0x00, 0x20
 		op := rec.Info & 0x70
 		if rec.Rmgr != wal.RmTransaction || op != commit && op != abort {
@@ -79,9 +73,7 @@ func (x *xactEnd) setTime(t *testing.T, dir string, at time.Time) {
 	binary.LittleEndian.PutUint64(x.raw[x.timeAt:], uint64(pg.TimestampOf(at)))
 	waltest.Seal(x.raw)
 	size, err := wal.DetectSegmentSize(dir)
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	pos := x.start
 	for _, b := range x.raw {
 		switch { // the headers of pages lie between a record's bytes
@@ -92,13 +84,9 @@ func (x *xactEnd) setTime(t *testing.T, dir string, at time.Time) {
 		}
 		seg := wal.Segment{Timeline: 1, Number: uint64(pos) / uint64(size)}
 		f, err := os.OpenFile(filepath.Join(dir, seg.Name(size)), os.O_WRONLY, 0)
-		if err != nil {
-			t.Fatal(err)
-		}
+		noError(t, err)
 		_, err = f.WriteAt([]byte{b}, int64(size.Offset(pos)))
-		if err := errors.Join(err, f.Close()); err != nil {
-			t.Fatal(err)
-		}
+		noError(t, errors.Join(err, f.Close()))
 		pos++
 	}
 }
@@ -112,14 +100,10 @@ func TestTargetsWithTimesRunningBackwards_Slow(t *testing.T) {
 	n := newNode(t)
 	attach(t, n, s)
 	base := filepath.Join(t.TempDir(), "base")
-	if err := s.Basebackup(ctx, base); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, s.Basebackup(ctx, base))
 	s.MustSQL(t, "postgres", "create table done (i int)")
 	from := caughtUp(t, n, s)
-	if err := n.Stop(); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, n.Stop())
 
 	const tick = 200 * time.Millisecond
 	steps := []int{10, 20, 15, 5, 30, -25, 30, 40, 1, -2, 40, 50}
@@ -131,9 +115,7 @@ func TestTargetsWithTimesRunningBackwards_Slow(t *testing.T) {
 		s.MustSQL(t, "postgres", fmt.Sprintf("begin; insert into done values (%d); %s", i, end))
 	}
 	to := parseLSN(t, s.MustSQL(t, "postgres", "select pg_current_wal_lsn()")[0][0]) // position would add a commit
-	if err := s.Stop(ctx, pgtest.Fast); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, s.Stop(ctx, pgtest.Fast))
 	ends := xactEnds(t, s.WALDir(), from, to)
 	if len(ends) < len(steps) {
 		t.Fatalf("%d commits and aborts in the WAL, want at least %d", len(ends), len(steps))
@@ -146,20 +128,12 @@ func TestTargetsWithTimesRunningBackwards_Slow(t *testing.T) {
 		}
 		ours[i].setTime(t, s.WALDir(), zero.Add(time.Duration(max(m, -m))*tick))
 	}
-	if err := s.StartAgain(ctx); err != nil {
-		t.Fatal(err)
-	}
-	if err := n.StartAgain(ctx); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, s.StartAgain(ctx))
+	noError(t, n.StartAgain(ctx))
 	waitReadable(t, n, to)
-	if err := s.Stop(ctx, pgtest.Fast); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, s.Stop(ctx, pgtest.Fast))
 	wals := filepath.Join(t.TempDir(), "wal")
-	if err := s.KeepWAL(wals); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, s.KeepWAL(wals))
 
 	for step := 0; step <= 51; step++ {
 		for _, before := range []bool{false, true} {
@@ -202,9 +176,7 @@ func TestTargetsWithTimesRunningBackwards_Slow(t *testing.T) {
 				"-c", "recovery_target_inclusive=" + c.inclusive}},
 			Base: base, WAL: wals,
 		})
-		if err != nil {
-			t.Fatal(err)
-		}
+		noError(t, err)
 		pgtest.CloseWith(t, stock)
 		n.Must(t, "restore", filepath.Join(dir, "restored"), "--lsn", r.LSN.String(), "--quiet")
 		restored := restoredServer(t, filepath.Join(dir, "restored"))
@@ -234,9 +206,7 @@ func checkTransactionTargets(t *testing.T, n *nodetest.Node, ours []xactEnd) {
 func position(t *testing.T, s *pgtest.Server) pg.LSN {
 	t.Helper()
 	text, err := s.CurrentLSN(t.Context())
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	return parseLSN(t, text)
 }
 
@@ -266,16 +236,12 @@ func TestTargets(t *testing.T) {
 		t.Helper()
 		dir := filepath.Join(t.TempDir(), "restored")
 		var r restoreResult
-		if err := n.JSON(t.Context(), &r, append([]string{"restore", dir, "--quiet"}, args...)...); err != nil {
-			t.Fatal(err)
-		}
+		noError(t, n.JSON(t.Context(), &r, append([]string{"restore", dir, "--quiet"}, args...)...))
 		server := restoredServer(t, dir)
 		const query = "select coalesce(string_agg(distinct i::text, ',' order by i::text), 'none') from v"
 		values := server.MustSQL(t, "postgres", query)[0][0]
 		prepared, err := restoretest.CommitPrepared(t.Context(), server)
-		if err != nil {
-			t.Fatal(err)
-		}
+		noError(t, err)
 		if len(prepared) > 0 {
 			values += " then " + server.MustSQL(t, "postgres", query)[0][0]
 		}

@@ -43,9 +43,7 @@ func TestSourcesOfCopies(t *testing.T) {
 	implied := filepath.Join(t.TempDir(), "implied")
 	n.Must(t, "restore", implied, "--standby")
 	conf, err := os.ReadFile(filepath.Join(implied, "postgresql.auto.conf"))
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	wantText(t, string(conf), "restore_command = 'EVERPAGE_SOURCE=default ")
 
 	// An endpoint serves only what its flag or its certificate allows, and that source is then implied.
@@ -85,15 +83,9 @@ func TestSourcesImpliedLater(t *testing.T) {
 	}
 	n.Must(t, "cluster", "set", "replicas", "1")
 	n.Must(t, "source", "rm", "default", "--undo")
-	if err := h.KillSupervisor(); err != nil {
-		t.Fatal(err)
-	}
-	if err := h.Supervise(); err != nil {
-		t.Fatal(err)
-	}
-	if err := h.Restart(t.Context(), "implied"); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, h.KillSupervisor())
+	noError(t, h.Supervise())
+	noError(t, h.Restart(t.Context(), "implied"))
 	want(t, c.URI, selectName, "billing")
 	want(t, conninfoAs(p.port, "app", "postgres@named"), selectName, "default")
 }

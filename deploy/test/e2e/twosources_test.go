@@ -25,15 +25,9 @@ func newTwins(t *testing.T) twins {
 	n, first := newNode(t), newPrimary(t)
 	first.MustSQL(t, "postgres", "create role app login replication password 'secret'", "create table whose (name text)", "insert into whose values ('nobody')", "grant all on whose to app")
 	dir := filepath.Join(t.TempDir(), "copy")
-	if err := first.Stop(t.Context(), pgtest.Fast); err != nil {
-		t.Fatal(err)
-	}
-	if err := first.CopyCold(dir); err != nil {
-		t.Fatal(err)
-	}
-	if err := first.StartAgain(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, first.Stop(t.Context(), pgtest.Fast))
+	noError(t, first.CopyCold(dir))
+	noError(t, first.StartAgain(t.Context()))
 	w := twins{n, map[string]*pgtest.Server{"default": first, "billing": openServer(t, dir)}, map[string]string{}}
 	attach(t, n, first)
 	attach(t, n.Source("billing"), w.servers["billing"])
@@ -48,9 +42,7 @@ func newTwins(t *testing.T) twins {
 func openServer(t *testing.T, dir string) *pgtest.Server {
 	t.Helper()
 	s, err := pgtest.Open(t.Context(), dir, pgtest.Config{Dir: t.TempDir(), Settings: primarySettings()})
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	pgtest.CloseWith(t, s)
 	return s
 }
@@ -117,9 +109,7 @@ func TestTwoSources(t *testing.T) {
 	branch := fmt.Sprint(c.Branch)
 	refused(t, n, 3, []string{`"everpage history list --source default"`}, "history", "drop", branch, "--yes")
 	admin, _, err := newClient(t, billing).Admin(t.Context())
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	_, err = admin.DropHistory(t.Context(), &pb.DropHistoryRequest{Branch: c.Branch})
 	wantText(t, fmt.Sprint(err), `"everpage detach --source billing"`) // the node itself names the source
 	billing.Must(t, "detach")

@@ -149,9 +149,7 @@ func TestUndo_Slow(t *testing.T) {
 			t.Parallel()
 			s := undoScene{node: newNode(t), primary: pgtest.New(t, pgtest.Config{Major: int(major), Settings: primarySettings()})}
 			bin, err := pgtest.Fetch(t.Context(), int(major))
-			if err != nil {
-				t.Fatal(err)
-			}
+			noError(t, err)
 			s.common = []string{"--clones", newCloneHome(t, s.node).Dir, "--pg-bin", bin}
 			attach(t, s.node, s.primary)
 			for name, run := range cases {
@@ -228,9 +226,7 @@ truncate emptied restart identity; insert into emptied default values`)
 	// The script does the same, also if a constraint needs the database's search path.
 	s.commit("alter table base add check (outer_check(v))")
 	xid = s.commit("update base set v = 3; update kinds set t = null, r = null; delete from " + undoHostileTable)
-	if err := s.psql(s.script(xid)); err != nil {
-		s.Fatal(err)
-	}
+	noError(s.T, s.psql(s.script(xid)))
 	s.wantContent(before)
 
 	if s.primary.MustSQL(s, s.database, "show server_version_num")[0][0] >= "18" {
@@ -369,9 +365,7 @@ create function stamp() returns trigger language plpgsql as 'begin new.v = 99; r
 	_, command, _ := strings.Cut(r.Stderr, "as it was: everpage ")
 	file := filepath.Join(s.TempDir(), "rescued.sql")
 	s.node.Must(s, strings.Fields(strings.ReplaceAll(command, "rescued.sql", file))...)
-	if err := s.psql(file); err != nil {
-		s.Fatal(err)
-	}
+	noError(s.T, s.psql(file))
 	s.wantRows("t", "(1,1)")
 	s.want("select count(*) from pg_constraint where conname = 't_pkey'", "1")
 }
@@ -384,12 +378,8 @@ func (s undoScene) testConcurrent() {
 
 	// A script that is cut off commits nothing, even if psql commits at its end.
 	text, err := os.ReadFile(script)
-	if err != nil {
-		s.Fatal(err)
-	}
-	if err := os.WriteFile(script+".cut", text[:len(text)-100], 0o600); err != nil {
-		s.Fatal(err)
-	}
+	noError(s.T, err)
+	noError(s.T, os.WriteFile(script+".cut", text[:len(text)-100], 0o600))
 	if err := s.psql(script+".cut", "--single-transaction"); err == nil {
 		s.Error("the truncated script succeeded")
 	}
@@ -397,9 +387,7 @@ func (s undoScene) testConcurrent() {
 
 	// A session that is adding a child stops the undo before it writes anything.
 	conn, err := s.primary.Conn(s.Context(), s.database)
-	if err != nil {
-		s.Fatal(err)
-	}
+	noError(s.T, err)
 	defer conn.Close(s.Context())
 	exec := func(sql string) {
 		if _, err := conn.Exec(s.Context(), sql); err != nil {
@@ -407,9 +395,7 @@ func (s undoScene) testConcurrent() {
 		}
 	}
 	waiting := func(want bool) {
-		if err := s.primary.WaitTrue(s.Context(), fmt.Sprintf("select exists (select from pg_locks where locktype = 'transactionid' and not granted) = %t", want)); err != nil {
-			s.Fatal(err)
-		}
+		noError(s.T, s.primary.WaitTrue(s.Context(), fmt.Sprintf("select exists (select from pg_locks where locktype = 'transactionid' and not granted) = %t", want)))
 	}
 	exec("begin; insert into child values (1)")
 	into := func(timeout string) []string {
@@ -452,8 +438,6 @@ func (s undoScene) testEncoding() {
 	xid := s.commit("update größen set maß = 'ÿ'")
 	later := s.commit("update größen set maß = 'x' where id = 'ü'")
 	s.wantConflicts(s.undo(7, xid).Conflicts, `"größen" ü `+later)
-	if err := s.psql(s.script(xid, "--skip-conflicts")); err != nil {
-		s.Fatal(err)
-	}
+	noError(s.T, s.psql(s.script(xid, "--skip-conflicts")))
 	s.want("select string_agg(encode(convert_to(t::text, 'LATIN1'), 'escape'), '' order by id) from U&\"gr\\00F6\\00DFen\" t", `(\344,\366)(\351,\350)(\374,x)`)
 }

@@ -84,9 +84,7 @@ func (s twinScene) testKilledRebuild() {
 		s.node.Run(ctx, args...)
 		close(done)
 	}()
-	if err := s.primary.WaitTrue(ctx, "select exists (select from pg_stat_activity where wait_event = 'PgSleep')"); err != nil {
-		s.Fatal(err)
-	}
+	noError(s.T, s.primary.WaitTrue(ctx, "select exists (select from pg_stat_activity where wait_event = 'PgSleep')"))
 	kill()
 	<-done
 	s.onServer("drop role gate", "alter database "+s.leftovers()+" connection limit 1")
@@ -122,9 +120,7 @@ func (s twinScene) testEmptySuccessor() {
 	xids := s.onServer("drop database {db} (force)", "create database {db}")
 	s.wantOutput(1, "REVOKE CONNECT", xids)
 	s.onServer("revoke connect on database {db} from public")
-	if err := s.psql(s.script(xids)); err != nil {
-		s.Fatal(err)
-	}
+	noError(s.T, s.psql(s.script(xids)))
 	s.wantRows("days", "(2025-03-02)")
 	s.repair(xids)
 }

@@ -197,8 +197,6 @@ func TestUndoUnderLoad(t *testing.T) {
 	s.want("select count(*) from audit", fmt.Sprint(l.updates))
 	s.want("select sum(deadlocks) from pg_stat_database", "0")
 	s.commit("insert into accounts values (0)")
-	if err := subscriber.primary.WaitTrue(t.Context(), "select exists (select from accounts where id = 0)"); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, subscriber.primary.WaitTrue(t.Context(), "select exists (select from accounts where id = 0)"))
 	subscriber.wantContent(s.content())
 }

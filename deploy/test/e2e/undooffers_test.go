@@ -31,8 +31,6 @@ func (s undoScene) testOffers() {
 	if got := s.followOffers(7, both, "--skip-transactions"); got != "--merge --skip-transactions; --merge --skip-conflicts" {
 		s.Errorf("the refusal offers %s", got)
 	}
-	if err := s.psql(s.script(both, "--merge", "--skip-transactions")); err != nil {
-		s.Fatal(err)
-	}
+	noError(s.T, s.psql(s.script(both, "--merge", "--skip-transactions")))
 	s.wantRows("t", "(1,,good) (2,good,) (3,bad,)")
 }

@@ -29,9 +29,7 @@ type deletion struct {
 
 func (s ancestryScene) check(err error) {
 	s.Helper()
-	if err != nil {
-		s.Fatal(err)
-	}
+	noError(s.T, err)
 }
 
 func (s ancestryScene) server(server *pgtest.Server, err error) *pgtest.Server {

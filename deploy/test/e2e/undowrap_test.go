@@ -16,9 +16,7 @@ import (
 func TestUndoAcrossWraparound(t *testing.T) {
 	t.Parallel()
 	bin, err := pgtest.Fetch(t.Context(), pgtest.DefaultMajor)
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	s := undoScene{T: t, node: newNode(t), primary: newPrimaryAtXID(t, bin, 1<<32-50), database: "postgres"}
 	s.common = []string{"--clones", newCloneHome(t, s.node).Dir, "--pg-bin", bin}
 	s.commit("create table t (id int primary key, v int); insert into t values (1, 10), (2, 20)")
@@ -39,9 +37,7 @@ func TestUndoAcrossWraparound(t *testing.T) {
 func newPrimaryAtXID(t *testing.T, bin string, xid pg.TransactionID) *pgtest.Server {
 	check := func(err error) {
 		t.Helper()
-		if err != nil {
-			t.Fatal(err)
-		}
+		noError(t, err)
 	}
 	settings := primarySettings()
 	settings["autovacuum"] = "off"

@@ -39,9 +39,7 @@ func TestRecordsOfALaterRelease_Slow(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			old, err := older()
-			if err != nil {
-				t.Fatal(err)
-			}
+			noError(t, err)
 			args := []string{"--segment-blocks", "16", "--store", "file://" + t.TempDir(), "--backup-every", "1s", "--archive-every", "1s"}
 			node := func(more ...string) *nodetest.Node {
 				data := filepath.Join(t.TempDir(), "node")
@@ -77,9 +75,7 @@ func TestRecordsOfALaterRelease_Slow(t *testing.T) {
 			second := node("--node", "second", "--join", n.Address())
 			ctx, cancel := context.WithTimeout(t.Context(), patience)
 			defer cancel()
-			if err := (&nodetest.Cluster{Nodes: []*nodetest.Node{n, second}}).Settled(ctx, 2*4); err != nil {
-				t.Fatal(err)
-			}
+			noError(t, (&nodetest.Cluster{Nodes: []*nodetest.Node{n, second}}).Settled(ctx, 2*4))
 			write(t, s, records, healing)
 			caughtUp(t, second, s)
 			n.Must(t, "backup", "now")
@@ -89,20 +85,14 @@ func TestRecordsOfALaterRelease_Slow(t *testing.T) {
 			back := node("--node", "recovered", "--recover")
 			write(t, s, records, healing)
 			caughtUp(t, back, s)
-			if err := back.Stop(); err != nil {
-				t.Fatal(err)
-			}
+			noError(t, back.Stop())
 			back.SetBinary(everpage)
 			back.SetArgs(append([]string{"--node", "recovered"}, args...)...)
-			if err := back.StartAgain(t.Context()); err != nil {
-				t.Fatal(err)
-			}
+			noError(t, back.StartAgain(t.Context()))
 			if c.beyond {
 				eventually(t, "the node begins to read WAL again", func() (bool, string) { return strings.Contains(back.Log(), "replaying WAL"), "" })
 				back.Kill9()
-				if err := back.StartAgain(t.Context()); err != nil {
-					t.Fatal(err)
-				}
+				noError(t, back.StartAgain(t.Context()))
 				eventually(t, "reading WAL again", func() (bool, string) {
 					text := back.Run(t.Context(), "repair", "--dry-run")
 					return strings.Contains(text.Stdout, "nothing is damaged"), text.Stdout + text.Stderr

@@ -32,15 +32,9 @@ func TestPrimaryIsUpgraded_Slow(t *testing.T) {
 			}
 			caughtUp(t, n, s)
 
-			if err := s.Stop(t.Context(), pgtest.Fast); err != nil {
-				t.Fatal(err)
-			}
-			if err := s.Upgrade(t.Context(), ""); err != nil {
-				t.Fatal(err)
-			}
-			if err := s.StartAgain(t.Context()); err != nil {
-				t.Fatal(err)
-			}
+			noError(t, s.Stop(t.Context(), pgtest.Fast))
+			noError(t, s.Upgrade(t.Context(), ""))
+			noError(t, s.StartAgain(t.Context()))
 			if named := changeVisiblePages(t, s); named == "0" {
 				t.Errorf("no record of %v names the page of the visibility map that it clears", s.MustSQL(t, "postgres", "show server_version")[0])
 			}
@@ -55,9 +49,7 @@ func TestPrimaryIsUpgraded_Slow(t *testing.T) {
 func changeVisiblePages(t *testing.T, s *pgtest.Server) (named string) {
 	t.Helper()
 	from, err := s.CurrentLSN(t.Context())
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	for _, change := range []string{
 		"insert into seen values (0, 'inserted')",
 		"delete from seen where a % 500 = 7",
@@ -76,29 +68,19 @@ func TestNewerDataIsRefused(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)
 	for file, format := range map[string]string{"store/FORMAT": `everpage store (\d+)`, "cluster/identity.json": `"format": (\d+)`} {
-		if err := n.Stop(); err != nil {
-			t.Fatal(err)
-		}
+		noError(t, n.Stop())
 		path := filepath.Join(n.Data(), file)
 		was, err := os.ReadFile(path)
-		if err != nil {
-			t.Fatal(err)
-		}
+		noError(t, err)
 		at := regexp.MustCompile(format).FindSubmatchIndex(was)
 		if at == nil {
 			t.Fatalf("%s has no format: %s", file, was)
 		}
-		if err := os.WriteFile(path, []byte(string(was[:at[2]])+"99"+string(was[at[3]:])), 0o600); err != nil {
-			t.Fatal(err)
-		}
+		noError(t, os.WriteFile(path, []byte(string(was[:at[2]])+"99"+string(was[at[3]:])), 0o600))
 		if err := n.StartAgain(t.Context()); err == nil || !strings.Contains(err.Error(), "99, but this release supports up to") || !strings.Contains(err.Error(), "use the newer release") {
 			t.Errorf("%s of a newer format: %v", file, err)
 		}
-		if err := os.WriteFile(path, was, 0o600); err != nil {
-			t.Fatal(err)
-		}
-		if err := n.StartAgain(t.Context()); err != nil {
-			t.Fatal(err)
-		}
+		noError(t, os.WriteFile(path, was, 0o600))
+		noError(t, n.StartAgain(t.Context()))
 	}
 }

@@ -45,9 +45,7 @@ func TestWALStats(t *testing.T) {
 	t.Parallel()
 	s := newPrimary(t, map[string]string{"autovacuum": "off", "wal_keep_size": "1GB"})
 	bin, err := pgtest.Fetch(t.Context(), s.Major())
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	n := newNode(t, "--memtable-size", "1MB")
 	attach(t, n, s)
 	from := regexp.MustCompile(`msg="starting base backup" start=(\S+)`).FindStringSubmatch(n.Log())
@@ -84,9 +82,7 @@ func TestWALStats(t *testing.T) {
 	same("the node counts what pg_waldump does")
 	n.Kill9()
 	s.MustSQL(t, "postgres", "update orders set i = i + 1 where i % 51 = 0")
-	if err := n.StartAgain(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, n.StartAgain(t.Context()))
 	v := same("so it does after it was killed")
 	if len(v.Relations) == 0 || v.Relations[0].Relation != "postgres.public.orders" || v.Relations[0].sum()[2] == 0 {
 		t.Errorf("the busiest relation is not orders, with full-page images: %+v", v.Relations)

@@ -41,9 +41,7 @@ type wikiAdmin struct {
 
 func newWikiAdmin(t *testing.T) *wikiAdmin {
 	bin, err := pgtest.Fetch(t.Context(), pgtest.DefaultMajor)
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	node := newNode(t)
 	scene := &accidentScene{node: node, primary: newPrimary(t), bin: bin, clones: newCloneHome(t, node).Dir}
 	a := &wikiAdmin{

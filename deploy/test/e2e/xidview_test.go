@@ -36,9 +36,7 @@ func TestRemarksOnXID_Slow(t *testing.T) {
 	reused := servers.primary.MustSQL(t, "postgres", "delete from log where i = 1 returning txid_current()")[0][0]
 	refill := commit(t, servers.primary, 1, 1)[0]
 	caughtUp(t, n, servers.primary)
-	if err := servers.primary.Stop(t.Context(), pgtest.Fast); err != nil {
-		t.Fatal(err)
-	}
+	noError(t, servers.primary.Stop(t.Context(), pgtest.Fast))
 	servers.promote()
 	onBranch(t, n, 2, 2)
 	if xid := commit(t, servers.primary, 2, 2)[0]; xid != reused {
@@ -96,14 +94,10 @@ func TestRemarksOnXID_Slow(t *testing.T) {
 // of one byte of WAL, by which the search for a series reads its seed.
 func relayWithoutSeries(t *testing.T, address string) string {
 	node, err := grpc.NewClient(address, grpc.WithTransportCredentials(insecure.NewCredentials()))
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	t.Cleanup(func() { node.Close() })
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
+	noError(t, err)
 	server := grpc.NewServer(grpc.UnknownServiceHandler(func(_ any, client grpc.ServerStream) error {
 		method, _ := grpc.MethodFromServerStream(client)
 		var request proto.Message = &emptypb.Empty{} // which keeps all fields as unknown ones

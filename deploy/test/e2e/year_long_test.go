@@ -220,9 +220,7 @@ func (o *operation) newPath(prefix string) string { return filepath.Join(o.dir, 
 
 func (o *operation) must(err error) {
 	o.t.Helper()
-	if err != nil {
-		o.t.Fatal(err)
-	}
+	noError(o.t, err)
 }
 
 func (o *operation) logf(format string, args ...any) {
