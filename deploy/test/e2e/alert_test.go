@@ -18,13 +18,9 @@ import (
 func TestAlertLeavesOutRoutine_Slow(t *testing.T) {
 	s := newPrimary(t, map[string]string{"autovacuum": "off"})
 	s.MustSQL(t, "postgres", "create table scores as select generate_series(1, 2000) n", "create table orders as table scores", "create table staging ()")
-	check := func(err error) {
-		t.Helper()
-		noError(t, err)
-	}
-	check(s.ShiftClock(t.Context(), -30*time.Hour))
+	noError(t, s.ShiftClock(t.Context(), -30*time.Hour))
 	port, err := pgtest.HoldPort("127.0.0.1")
-	check(err)
+	noError(t, err)
 	defer port.Release()
 	address := fmt.Sprint("127.0.0.1:", port.Number)
 	const fast = "EVERPAGE_TEST_SPEEDUP=100"
@@ -32,7 +28,7 @@ func TestAlertLeavesOutRoutine_Slow(t *testing.T) {
 	attach(t, n, s)
 	s.MustSQL(t, "postgres", "insert into orders values (0)")
 	night := func(offset time.Duration) {
-		check(s.ShiftClock(t.Context(), offset))
+		noError(t, s.ShiftClock(t.Context(), offset))
 		s.MustSQL(t, "postgres", "update scores set n = n + 1", "truncate staging")
 	}
 	expect := func(want string) {
@@ -55,15 +51,15 @@ func TestAlertLeavesOutRoutine_Slow(t *testing.T) {
 	expect("drop 0, mass_change 1, truncate 1")
 
 	// With its real timers, the node judges nothing in its first minute.
-	check(n.Stop())
+	noError(t, n.Stop())
 	night(0)
 	s.MustSQL(t, "postgres", "delete from orders")
 	n.SetBinary(everpage)
-	check(n.StartAgain(t.Context()))
+	noError(t, n.StartAgain(t.Context()))
 	caughtUp(t, n, s)
-	check(n.Stop())
+	noError(t, n.Stop())
 	n.SetBinary(everpage, fast)
-	check(n.StartAgain(t.Context()))
+	noError(t, n.StartAgain(t.Context()))
 	expect("drop 0, mass_change 1, truncate 0")
 
 	s.MustSQL(t, "postgres", "drop table scores")

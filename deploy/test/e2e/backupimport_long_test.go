@@ -122,16 +122,16 @@ func newBackupFixture(t *testing.T, c backupCase, seed uint64) *backupFixture {
 		config.Args = append(config.Args, "-c", setting+"="+f.path(name))
 	}
 	primary, err := pgtest.Init(t.Context(), config)
-	f.must(err)
+	noError(t, err)
 	pgtest.CloseWith(t, primary)
 	for _, dir := range []string{"", "stock-wal", "spaces/fast", "spaces/late"} {
-		f.must(primary.MakeDir(f.path(dir)))
+		noError(t, primary.MakeDir(f.path(dir)))
 	}
-	f.must(primary.CopyCold(f.path("stock-base")))
+	noError(t, primary.CopyCold(f.path("stock-base")))
 	for _, name := range outside {
-		f.must(os.Rename(filepath.Join(primary.DataDir(), name), f.path(name)))
+		noError(t, os.Rename(filepath.Join(primary.DataDir(), name), f.path(name)))
 	}
-	f.must(primary.StartAgain(t.Context()))
+	noError(t, primary.StartAgain(t.Context()))
 	f.accidentScene = newAccidentScene(t, c.config, newNode(t), primary)
 	c.tool.configure(f)
 
@@ -148,19 +148,13 @@ create table pgbench_tellers as select 0 tbalance; create table pgbench_branches
 
 func (f *backupFixture) path(name string) string { return filepath.Join(f.home, name) }
 
-func (f *backupFixture) must(err error) {
-	if f.Helper(); err != nil {
-		f.Fatal(err)
-	}
-}
-
 func (f *backupFixture) value(query string) string {
 	return f.primary.MustSQL(f, "postgres", query)[0][0]
 }
 
 func (f *backupFixture) lsn() pg.LSN {
 	text, err := f.primary.CurrentLSN(f.Context())
-	f.must(err)
+	noError(f.T, err)
 	return parseLSN(f.T, text)
 }
 
@@ -221,7 +215,7 @@ func (f *backupFixture) makeHistory() {
 	if f.fromStandby || f.failover {
 		var err error
 		f.standby, err = f.primary.Standby(f.Context(), "standby", pgtest.Config{Release: f.config.Release})
-		f.must(err)
+		noError(f.T, err)
 		pgtest.CloseWith(f, f.standby)
 	}
 	f.underLoad(func() {
@@ -232,13 +226,13 @@ func (f *backupFixture) makeHistory() {
 		f.switchWAL()
 		f.work(4) // only the new timeline's first segment will have this
 		f.both(logSequences)
-		f.must(f.standby.WaitReplayed(f.Context(), f.lsn().String()))
-		f.must(f.primary.Stop(f.Context(), pgtest.Immediate))
+		noError(f.T, f.standby.WaitReplayed(f.Context(), f.lsn().String()))
+		noError(f.T, f.primary.Stop(f.Context(), pgtest.Immediate))
 		f.primary = f.standby
 		f.value("select pg_promote()")
 		f.app = connectTo(f.T, f.primary.ConnString(f.database))
 	} else if f.fromStandby {
-		f.must(f.standby.Stop(f.Context(), pgtest.Fast))
+		noError(f.T, f.standby.Stop(f.Context(), pgtest.Fast))
 	}
 	f.primary.MustSQL(f, "postgres", "alter system set wal_keep_size = 0", "select pg_reload_conf()")
 	f.underLoad(func() {
@@ -260,14 +254,14 @@ func (f *backupFixture) makeHistory() {
 func (f *backupFixture) fingerprint() []string {
 	f.mustShell(fmt.Sprintf(`find %[1]s/repo %[1]s/spaces -printf '%%p %%M %%u %%l\n' -type f -printf '%%p %%T@\n' -exec sha256sum {} + >%[1]s/files`, f.home))
 	text, err := os.ReadFile(f.path("files"))
-	f.must(err)
+	noError(f.T, err)
 	return strings.Split(string(text), "\n")
 }
 
 // logged counts a text in the primary's log.
 func (f *backupFixture) logged(text string) int {
 	log, err := os.ReadFile(f.primary.LogFile())
-	f.must(err)
+	noError(f.T, err)
 	return strings.Count(string(log), text)
 }
 
@@ -275,7 +269,7 @@ func (f *backupFixture) importBackup() {
 	command := f.tool.prepareImport(f)
 	f.primary.MustSQL(f, "postgres", "checkpoint") // the tablespaces' files do not change after this
 	files, connections := f.fingerprint(), f.logged("connection received")
-	f.must(json.Unmarshal([]byte(f.mustShell(command+" -o json --work-dir "+f.path("work"))), &f.imported))
+	noError(f.T, json.Unmarshal([]byte(f.mustShell(command+" -o json --work-dir "+f.path("work"))), &f.imported))
 	if got := f.imported; got.End != "archive" || got.Oldest < f.backupStart || got.Oldest > f.from || got.Newest < f.archived {
 		f.Errorf("imported %+v, want from between %s and %s to the archive's end after %s", got, f.backupStart, f.from, f.archived)
 	}
@@ -337,12 +331,12 @@ func (f *backupFixture) compareClones() {
 	h.From, h.To = f.imported.Oldest, f.imported.Newest
 	h.Marks = []workload.Mark{{LSN: f.from.String()}, {LSN: h.To.String()}}
 	lsns, err := h.Boundaries(f.random, 4)
-	f.must(err)
+	noError(f.T, err)
 	// Most bytes are the padding of switched segments, so many of the LSNs are segment boundaries. One is enough.
 	slices.SortStableFunc(lsns, func(a, b pg.LSN) int { return cmp.Compare(b%(1<<20), a%(1<<20)) })
 	for i, lsn := range lsns[:3] {
 		result, err := h.Check(f.Context(), lsn, restoretest.Checks{Clone: true, Stock: true, Amcheck: i == 1})
-		f.must(err)
+		noError(f.T, err)
 		f.Log(result)
 	}
 }

@@ -29,7 +29,7 @@ type backupTool interface {
 func (f *backupFixture) guide(text string, replacements ...string) string {
 	for path, heading := range map[string]string{"docs/backup.md": "## Import an existing backup", "docs/reference/store.md": "## Imports"} {
 		page, err := os.ReadFile("../../../" + path)
-		f.must(err)
+		noError(f.T, err)
 		_, section, _ := strings.Cut(string(page), heading)
 		for line := range strings.Lines(section) {
 			if command, ok := strings.CutPrefix(line, "node1# "); ok && strings.Contains(command, text) {
@@ -71,8 +71,8 @@ start-fast=y
 	for i, s := range servers {
 		config += fmt.Sprintf("pg%d-path=%s\npg%[1]d-port=%[3]d\npg%[1]d-socket-path=%[4]s\n", i+1, s.DataDir(), s.Port(), s.SocketDir())
 	}
-	f.must(os.WriteFile(f.path("new.conf"), []byte(config), 0o644))
-	f.must(os.Rename(f.path("new.conf"), f.path("pgbackrest.conf"))) // the archiver may be reading it
+	noError(f.T, os.WriteFile(f.path("new.conf"), []byte(config), 0o644))
+	noError(f.T, os.Rename(f.path("new.conf"), f.path("pgbackrest.conf"))) // the archiver may be reading it
 }
 
 func (p pgBackRestTool) configure(f *backupFixture) {
@@ -93,7 +93,7 @@ func (p pgBackRestTool) backUp(f *backupFixture) {
 	}
 	// pgBackRest records when a backup ended in whole seconds.
 	f.backupEnd = f.value("select date_trunc('second', now()) + '1 s'")
-	f.must(f.primary.WaitTrue(f.Context(), "select now() > '"+f.backupEnd+"'"))
+	noError(f.T, f.primary.WaitTrue(f.Context(), "select now() > '"+f.backupEnd+"'"))
 }
 
 func (p pgBackRestTool) prepareImport(f *backupFixture) string {
@@ -110,7 +110,7 @@ func (barmanTool) archiveCommand(f *backupFixture) string {
 }
 
 func (b barmanTool) configure(f *backupFixture) {
-	f.must(os.WriteFile(f.path("barman.conf"), fmt.Appendf(nil, `[barman]
+	noError(f.T, os.WriteFile(f.path("barman.conf"), fmt.Appendf(nil, `[barman]
 barman_user = %[2]s
 barman_home = %[1]s/repo
 barman_lock_directory = %[1]s/lock
@@ -160,7 +160,7 @@ func (b *barmanCloudTool) command(name string) string {
 
 func (b *barmanCloudTool) archiveCommand(f *backupFixture) string {
 	b.s3 = s3test.New(f.T, f.path("repo"))
-	f.must(b.s3.Bucket("backups"))
+	noError(f.T, b.s3.Bucket("backups"))
 	return b.command("wal-archive") + " --gzip " + barmanCloudServer + " %p"
 }
 
@@ -197,7 +197,7 @@ func (basebackupTool) configure(f *backupFixture) { f.asPostgres("mkdir -p %s", 
 func (b basebackupTool) backUp(f *backupFixture) {
 	from, program := f.primary, filepath.Join(f.bin, "pg_basebackup")
 	if f.pgDump == "" { // this build has no client programs
-		f.must(from.Basebackup(f.Context(), f.path("repo/base")))
+		noError(f.T, from.Basebackup(f.Context(), f.path("repo/base")))
 		return
 	}
 	if f.fromStandby {

@@ -67,11 +67,6 @@ type branchChaos struct {
 	ledger    ledger.Ledger
 }
 
-func (c *branchChaos) must(err error) {
-	c.t.Helper()
-	noError(c.t, err)
-}
-
 func (c *branchChaos) nft(rules string) {
 	c.t.Helper()
 	cmd := exec.Command("nft", "-f", "-")
@@ -140,7 +135,7 @@ func (c *branchChaos) endpointFault() (what string, heal func()) {
 		return "cut between the endpoints", c.cut(fmt.Sprintf("meta skgid %d tcp dport %d", endpointGroup+1-i, d.port), fmt.Sprintf("meta skgid %d tcp dport %d", endpointGroup+i, c.endpoints[1-i].port))
 	}
 	d.stop(syscall.SIGKILL)
-	c.must(d.home.KillSupervisor())
+	noError(c.t, d.home.KillSupervisor())
 	_, _ = syscall.Kill(server, syscall.SIGKILL), syscall.Kill(mount, syscall.SIGKILL)
 	for _, name := range d.writers() {
 		dir := filepath.Join(d.home.Dir, name)
@@ -150,7 +145,7 @@ func (c *branchChaos) endpointFault() (what string, heal func()) {
 		}
 		eventually(c.t, "the endpoint's disk is deleted", func() (bool, string) { err := os.RemoveAll(dir); return err == nil, fmt.Sprint(err) })
 	}
-	return "lose the endpoint's machine", func() { c.must(d.home.Supervise()); d.start() }
+	return "lose the endpoint's machine", func() { noError(c.t, d.home.Supervise()); d.start() }
 }
 
 // nodeFault harms one node, or sometimes a majority.
@@ -177,7 +172,7 @@ func (c *branchChaos) nodeFault() (what string, heal func()) {
 			starting.Go(func() { errs[k] = c.nodes[i].StartAgain(c.t.Context()) })
 		}
 		starting.Wait()
-		c.must(errors.Join(errs...))
+		noError(c.t, errors.Join(errs...))
 	}
 }
 
@@ -250,7 +245,7 @@ func TestBranchesUnderFaults(t *testing.T) {
 		}
 		length := time.Duration(c.random.IntN(6000)) * time.Millisecond
 		t.Logf("%s %d, after %d commits: %s for %s", time.Now().Format(time.TimeOnly), round, c.ledger.Len(), strings.Join(names, " and "), length)
-		c.must(retry.Sleep(t.Context(), length))
+		noError(t, retry.Sleep(t.Context(), length))
 		for _, heal := range heals {
 			heal()
 		}
@@ -270,7 +265,7 @@ func TestBranchesUnderFaults(t *testing.T) {
 		}
 	}
 	numbers, err := ledger.Read(t.Context(), branch.ConnString("postgres"), "select id, n from ledger")
-	c.must(err)
+	noError(t, err)
 	if lost := numbers.Missing(c.ledger.Commits()); len(lost) > 0 {
 		t.Errorf("%d acknowledged commits are lost or have another number; the first: %+v", len(lost), lost[0])
 	}

@@ -31,12 +31,8 @@ func awaitCloneState(t *testing.T, h cloneHome, name, state, problem string) {
 func TestClonesOutliveNodesAndRecoveries_Slow(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
-	must := func(err error) {
-		t.Helper()
-		noError(t, err)
-	}
 	objects, saved := filepath.Join(t.TempDir(), "objects"), filepath.Join(t.TempDir(), "saved")
-	must(os.Mkdir(objects, 0o700))
+	noError(t, os.Mkdir(objects, 0o700))
 	args := []string{"--store", "file://" + objects, "--archive-every", "300ms", "--backup-every", "1h"}
 	settings := map[string]string{"autovacuum": "off", "wal_keep_size": "256MB"}
 	s, first := newPrimary(t, settings), newNode(t, append([]string{"--shards", "2"}, args...)...)
@@ -64,7 +60,7 @@ func TestClonesOutliveNodesAndRecoveries_Slow(t *testing.T) {
 	})
 	first.Kill9()
 	want(t, kept.URI, sum(0), whole)
-	must(errors.Join(h.KillSupervisor(), h.Supervise(), h.Restart(ctx, "kept")))
+	noError(t, errors.Join(h.KillSupervisor(), h.Supervise(), h.Restart(ctx, "kept")))
 	want(t, kept.URI, sum(1), whole)
 	awaitCloneState(t, h, "kept", clone.Running, "")
 
@@ -75,20 +71,20 @@ func TestClonesOutliveNodesAndRecoveries_Slow(t *testing.T) {
 		return r.Code == 0, r.Stderr
 	})
 	_, err := newClient(t, n).Lease(ctx, pageapi.Lease{Pos: pageapi.Position{LSN: caughtUp(t, n, s)}, Holder: "a standby"}, time.Hour)
-	must(err)
+	noError(t, err)
 	twin := filepath.Join(t.TempDir(), "twin")
-	must(errors.Join(s.Stop(ctx, pgtest.Fast), s.CopyCold(twin), n.Stop()))
-	must(errors.Join(os.CopyFS(saved, os.DirFS(objects)), s.StartAgain(ctx), n.StartAgain(ctx)))
+	noError(t, errors.Join(s.Stop(ctx, pgtest.Fast), s.CopyCold(twin), n.Stop()))
+	noError(t, errors.Join(os.CopyFS(saved, os.DirFS(objects)), s.StartAgain(ctx), n.StartAgain(ctx)))
 	s.MustSQL(t, "postgres", "update t2 set i = 2 * i", "update t3 set i = 2 * i")
 	caughtUp(t, n, s)
 	var ahead clone.State
-	must(n.JSON(ctx, &ahead, "clone", "create", "ahead", "--clones", h.Dir))
+	noError(t, n.JSON(ctx, &ahead, "clone", "create", "ahead", "--clones", h.Dir))
 	recoverSaved := func() {
 		t.Helper()
 		n.Kill9()
-		must(errors.Join(os.RemoveAll(n.Data()), os.RemoveAll(objects), os.CopyFS(objects, os.DirFS(saved))))
+		noError(t, errors.Join(os.RemoveAll(n.Data()), os.RemoveAll(objects), os.CopyFS(objects, os.DirFS(saved))))
 		n.SetArgs(append([]string{"--recover", "--node", "node2"}, args...)...)
-		must(n.StartAgain(ctx))
+		noError(t, n.StartAgain(ctx))
 	}
 	fails := func(table int) {
 		t.Helper()
@@ -99,7 +95,7 @@ func TestClonesOutliveNodesAndRecoveries_Slow(t *testing.T) {
 	want(t, ahead.URI, "select count(*) from pg_class, t4 where relname = 't2' and i = 1", "1") // fetches the catalogs
 
 	// The recovery lacks the second clone's WAL, and the primary is away.
-	must(s.Stop(ctx, pgtest.Fast))
+	noError(t, s.Stop(ctx, pgtest.Fast))
 	recoverSaved()
 	if text := n.Must(t, "status"); !strings.Contains(text, "a standby") || strings.Count(text, "keeps one version of each page") != 1 {
 		t.Errorf("the recovered cluster should have the leases of the first clone and of the standby:\n%s", text)
@@ -110,23 +106,23 @@ func TestClonesOutliveNodesAndRecoveries_Slow(t *testing.T) {
 		t.Fatalf("a new lease has number %d, error %v; the lost clone has %d", next.ID, err, ahead.Lease.ID)
 	}
 	_, err = c.Lease(ctx, next, 0)
-	must(err)
+	noError(t, err)
 	want(t, kept.URI, sum(2), whole)
 	awaitCloneState(t, h, "ahead", clone.Lost, "recovered without the WAL")
 	fails(2)
 
 	// The primary brings that WAL.
-	must(s.StartAgain(ctx))
+	noError(t, s.StartAgain(ctx))
 	awaitCloneState(t, h, "ahead", clone.Running, "")
 	waitLeases(t, n, 3)
 	want(t, ahead.URI, sum(2), doubled)
 
 	// A copy of the primary writes other WAL at the same LSNs, on the same timeline and branch.
-	must(s.Stop(ctx, pgtest.Fast))
+	noError(t, s.Stop(ctx, pgtest.Fast))
 	recoverSaved()
 	other, err := pgtest.Open(ctx, twin, pgtest.Config{Port: s.Port(), Settings: primarySettings(settings)})
-	must(err)
-	t.Cleanup(func() { must(other.Close()) })
+	noError(t, err)
+	t.Cleanup(func() { noError(t, other.Close()) })
 	other.MustSQL(t, "postgres", "update t2 set i = 3 * i", "update t3 set i = 3 * i", "update t5 set i = 3 * i")
 	if end := caughtUp(t, n, other); end < ahead.LSN {
 		t.Fatalf("the other WAL ends at %s, before the clone's %s", end, ahead.LSN)

@@ -122,35 +122,31 @@ func TestMountDuringThePostmastersSweep_Slow(t *testing.T) {
 	tree, from := planned(t, n, caughtUp(t, n, shopPrimary(t, n)))
 	from.Servers = []string{n.Address()}
 	data, point := t.TempDir(), t.TempDir()
-	must := func(err error) {
-		t.Helper()
-		noError(t, err)
-	}
-	must(overlay.Create(t.Context(), tree, from, data, nil))
+	noError(t, overlay.Create(t.Context(), tree, from, data, nil))
 	process := exec.Command(everpage, "mount", "--overlay", data, "--at", point)
 	says, err := process.StdoutPipe()
-	must(errors.Join(err, process.Start()))
+	noError(t, errors.Join(err, process.Start()))
 	t.Cleanup(func() { _, _, _ = process.Process.Kill(), process.Wait(), fusefs.Abort(point) })
 	_, err = fmt.Fscanf(says, "ready\n")
-	must(err)
+	noError(t, err)
 
 	runtime.LockOSThread() // the kernel names the thread that asks
 	defer runtime.UnlockOSThread()
 	template := filepath.Join(point, "base/1")
 	listed := func() int {
 		names, err := os.ReadDir(template)
-		must(err)
+		noError(t, err)
 		return len(names)
 	}
-	must(os.WriteFile(filepath.Join(template, "t3_16384"), nil, 0o600))
+	noError(t, os.WriteFile(filepath.Join(template, "t3_16384"), nil, 0o600))
 	all := listed()
 	createOptions := func() {
 		options := filepath.Join(point, "postmaster.opts")
-		must(errors.Join(os.WriteFile(options, nil, 0o600), os.Remove(options)))
+		noError(t, errors.Join(os.WriteFile(options, nil, 0o600), os.Remove(options)))
 	}
 	syncLock := func() {
 		pid, err := os.Create(filepath.Join(point, "postmaster.pid"))
-		must(errors.Join(err, pid.Sync(), pid.Close()))
+		noError(t, errors.Join(err, pid.Sync(), pid.Close()))
 	}
 	createOptions()
 	if got := listed(); got != all {

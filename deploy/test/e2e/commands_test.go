@@ -33,10 +33,10 @@ func TestEveryCommand(t *testing.T) {
 	u := &tour{t: t, dir: t.TempDir(), primary: newPrimary(t, map[string]string{"wal_keep_size": "1GB", "autovacuum": "off"})}
 	u.vars = map[string]string{"dir": u.dir, "primary": u.primary.URI("postgres"), "data": u.primary.DataDir()}
 	u.sql("create table orders (id int primary key, quantity int); insert into orders select generate_series(1, 5000), 1")
-	u.check(u.primary.Stop(t.Context(), pgtest.Fast))
-	u.check(u.primary.CopyCold(filepath.Join(u.dir, "base")))
-	u.check(u.primary.StartAgain(t.Context()))
-	u.check(exec.Command(everpage, "store", "new-key", filepath.Join(u.dir, "keys")).Run())
+	noError(t, u.primary.Stop(t.Context(), pgtest.Fast))
+	noError(t, u.primary.CopyCold(filepath.Join(u.dir, "base")))
+	noError(t, u.primary.StartAgain(t.Context()))
+	noError(t, exec.Command(everpage, "store", "new-key", filepath.Join(u.dir, "keys")).Run())
 	u.node = newNode(t, u.nodeArgs("--shards", "4", "--replicas", "1")...)
 	u.ran = append(u.ran, "store new-key", "serve")
 	u.run("store confirm-copy $dir/keys", "")
@@ -63,7 +63,7 @@ func TestEveryCommand(t *testing.T) {
 	u.offline()
 
 	page, err := os.ReadFile("../../../docs/reference/commands.md")
-	u.check(err)
+	noError(t, err)
 	commands := regexp.MustCompile(`(?m)^#+ everpage (.+)$`).FindAllStringSubmatch(string(page), -1)
 	for _, m := range commands {
 		if !slices.ContainsFunc(u.ran, func(line string) bool { return strings.HasPrefix(line+" ", m[1]+" ") }) {
@@ -77,11 +77,6 @@ func TestEveryCommand(t *testing.T) {
 
 func (u *tour) nodeArgs(more ...string) []string {
 	return append(more, "--store", "file://"+filepath.Join(u.dir, "store"), "--store-key-file", filepath.Join(u.dir, "keys"))
-}
-
-func (u *tour) check(err error) {
-	u.t.Helper()
-	noError(u.t, err)
 }
 
 func (u *tour) sql(sql string) [][]string { return u.primary.MustSQL(u.t, "postgres", sql) }
@@ -195,7 +190,7 @@ func (u *tour) retention() {
 	u.run("retention set 7d", "retention is 7d")
 	u.run("retention show", "retention 7d")
 	lease, err := newClient(u.t, u.node).Lease(u.t.Context(), pageapi.Lease{Holder: "test", Pos: pageapi.Position{Branch: 1, LSN: parseLSN(u.t, u.vars["before"])}}, time.Hour)
-	u.check(err)
+	noError(u.t, err)
 	u.run(fmt.Sprint("retention end-lease ", lease.ID), "")
 	u.run("gc", "no node has history to remove") // all of it is younger than the retention period
 }
@@ -216,9 +211,9 @@ func (u *tour) cluster() {
 	u.run("node drain node2", "")
 	u.await("node remove node2", "")
 	second.Kill9()
-	u.check(u.node.Stop())
+	noError(u.t, u.node.Stop())
 	u.run("node force-new-cluster --node node1 --data "+u.node.Data(), "single-node cluster")
-	u.check(u.node.StartAgain(u.t.Context()))
+	noError(u.t, u.node.StartAgain(u.t.Context()))
 	u.await("rel size orders", `\b$blocks\b`)
 }
 
@@ -227,7 +222,7 @@ func (u *tour) histories() {
 	u.vars["other"] = other.URI("postgres")
 	u.run("attach $other --source billing --wait", "history is consistent")
 	u.run("source list", "billing")
-	u.check(other.Stop(u.t.Context(), pgtest.Fast))
+	noError(u.t, other.Stop(u.t.Context(), pgtest.Fast))
 	u.run("detach --source billing --force", `could not drop slot .*: server unreachable\n`)
 	u.run("source rm billing --yes", "billing")
 	u.run(fmt.Sprint("cluster forget-server 127.0.0.1:", other.Port()), "are forgotten")
@@ -235,9 +230,9 @@ func (u *tour) histories() {
 	u.run("history drop 1 --yes", "is deleted")
 	u.run("history list", "deleted")
 	u.run("history undrop 1", "")
-	u.check(u.primary.Stop(u.t.Context(), pgtest.Fast))
+	noError(u.t, u.primary.Stop(u.t.Context(), pgtest.Fast))
 	u.run(u.run("restore $dir/successor --in-place --take-over", `everpage (history give-back \w+)`), "fence is lifted")
-	u.check(u.primary.StartAgain(u.t.Context()))
+	noError(u.t, u.primary.StartAgain(u.t.Context()))
 	u.run("history hand-over", "next clean shutdown")
 	u.run("history fail-over --cancel", "no failover is ordered")
 	u.run("history hand-over --cancel", "will not take over")
@@ -268,7 +263,7 @@ func (u *tour) certificates() {
 }
 
 func (u *tour) offline() {
-	u.check(u.primary.Stop(u.t.Context(), pgtest.Fast))
+	noError(u.t, u.primary.Stop(u.t.Context(), pgtest.Fast))
 	u.run("wal verify --base $dir/base --wal $data/pg_wal --final $data", "Btree/INSERT_LEAF")
 	u.run("bench ingest --base $dir/base --wal $data/pg_wal", "MB/s")
 }

@@ -74,23 +74,19 @@ func (x *expiring) keep(name string) {
 // restart crashes the primary while a client commits. With promote, it continues on a new timeline.
 func (x *expiring) restart(promote bool) {
 	ctx := x.t.Context()
-	must := func(err error) {
-		x.t.Helper()
-		noError(x.t, err)
-	}
 	var load sync.WaitGroup
 	load.Go(func() {
 		// The crash ends it.
 		_, _ = x.primary.SQL(ctx, "postgres", `do $$ begin for i in 1000..100000 loop
 			insert into log values (i, noise()); commit; perform pg_sleep(0.005); end loop; end $$`)
 	})
-	must(x.primary.WaitTrue(ctx, "select max(i) > 1010 from log"))
-	must(x.primary.Stop(ctx, pgtest.Immediate))
+	noError(x.t, x.primary.WaitTrue(ctx, "select max(i) > 1010 from log"))
+	noError(x.t, x.primary.Stop(ctx, pgtest.Immediate))
 	load.Wait()
 	if promote {
-		must(x.primary.MakeStandby())
+		noError(x.t, x.primary.MakeStandby())
 	}
-	must(x.primary.StartAgain(ctx))
+	noError(x.t, x.primary.StartAgain(ctx))
 	if promote {
 		x.sql("select pg_promote()")
 	}

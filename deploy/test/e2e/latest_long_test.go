@@ -14,10 +14,6 @@ import (
 // Each node catches up, although two get their WAL from the third.
 func TestSourcesCatchUpOnEveryNode(t *testing.T) {
 	t.Parallel()
-	must := func(err error) {
-		t.Helper()
-		noError(t, err)
-	}
 	p := newPair(t, 16, map[string]string{"autovacuum": "off"})
 	nodes := newCluster(t, 3, "--direct", "1")
 	nodes[0].Must(t, "attach", p.conninfo(), "--wait", "--quiet")
@@ -46,7 +42,7 @@ func TestSourcesCatchUpOnEveryNode(t *testing.T) {
 	}
 	resume()
 
-	must(p.primary.Stop(t.Context(), pgtest.Fast))
+	noError(t, p.primary.Stop(t.Context(), pgtest.Fast))
 	p.promote()
 	mustBeCurrent(t, nodes[0], " "+commit()+" ", "lsn")
 

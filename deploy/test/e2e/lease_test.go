@@ -16,30 +16,26 @@ import (
 func TestLeaseOfOneMoment_Slow(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
-	must := func(err error) {
-		t.Helper()
-		noError(t, err)
-	}
 	args := []string{"--store", "file://" + t.TempDir(), "--archive-every", "300ms", "--gc-grace", "1s"}
 	s, n := newPrimary(t), newNode(t, append([]string{"--shards", "4"}, args...)...)
 	attach(t, n, s)
 	s.MustSQL(t, "postgres", "create table t as select i, repeat('t', 200) v from generate_series(1, 5000) i", "create table gone as table t", "create table cut as table t")
 	at := pageapi.Position{LSN: caughtUp(t, n, s)}
 	l, err := newClient(t, n).Lease(ctx, pageapi.Lease{Pos: at, Holder: "clone x", Moment: true}, time.Hour)
-	must(err)
+	noError(t, err)
 	look := func(n *nodetest.Node) map[string]any {
 		t.Helper()
 		c := newClient(t, n)
 		sum, _, err := n.Digest(ctx, at.LSN)
-		must(err)
+		noError(t, err)
 		xact, err := c.SLRUSegment(ctx, at, pg.Xact, 0)
-		must(err)
+		noError(t, err)
 		snapshot, err := c.Snapshot(ctx, at)
-		must(err)
+		noError(t, err)
 		state, err := snapshot.Cluster(ctx, at.LSN)
-		must(err)
+		noError(t, err)
 		fp, err := c.Fingerprint(ctx, snapshot.Position())
-		must(err)
+		noError(t, err)
 		return map[string]any{"the fingerprint": fp.State, "the digest": sum, "pg_xact": xact, "pg_control": state.Control, "pg_filenode.map": state.RelMaps, "the list of databases": state.Databases}
 	}
 	want := look(n)
@@ -85,7 +81,7 @@ func TestLeaseOfOneMoment_Slow(t *testing.T) {
 		t.Errorf("status does not tell of the lease:\n%s", text)
 	}
 	n.Kill9()
-	must(n.StartAgain(ctx))
+	noError(t, n.StartAgain(ctx))
 	caughtUp(t, n, s)
 	same("collection and a crash", n)
 

@@ -51,23 +51,18 @@ func longRun(t *testing.T, defaultRounds int, scenario func(longRound)) {
 		t.Run(fmt.Sprintf("%03d", i), func(t *testing.T) {
 			dir, err := os.MkdirTemp("", "everpage-longrun-")
 			r := longRound{T: t, random: rand.New(rand.NewPCG(seed, uint64(i))), turn: int(seed%1000) + i, dir: dir}
-			r.must(err)
+			noError(r.T, err)
 			t.Cleanup(func() {
 				if t.Failed() {
 					t.Log("the files are kept in", dir)
 				} else {
-					r.must(os.RemoveAll(dir))
+					noError(r.T, os.RemoveAll(dir))
 				}
 			})
-			r.must(os.Chmod(dir, 0o755)) // servers run as another user
+			noError(r.T, os.Chmod(dir, 0o755)) // servers run as another user
 			scenario(r)
 		})
 	}
-}
-
-func (r longRound) must(err error) {
-	r.Helper()
-	noError(r.T, err)
 }
 
 func (r longRound) pick(values ...string) string { return values[r.random.IntN(len(values))] }
@@ -91,7 +86,7 @@ func TestLongRunPages(t *testing.T) {
 		// The pages depend neither on the consistency-check images nor on the layout of the page store.
 		o.Strip, o.Final, o.SegmentBlocks, o.MemtableBytes = true, "", 16-o.SegmentBlocks, 3<<20-o.MemtableBytes
 		stripped, err := verify.Run(r.Context(), o)
-		r.must(err)
+		noError(r.T, err)
 		if stripped.Digest != report.Digest {
 			r.Errorf("the digest is %s without consistency-check images, and %s with them", stripped.Digest, report.Digest)
 		}
@@ -122,14 +117,14 @@ func (r longRound) makeCorpus(which workload.Which) verify.Options {
 	} else {
 		files, err = workload.Make(r.Context(), dir, *longRunMajor, settings, which, o, initdb...)
 	}
-	r.must(err)
+	noError(r.T, err)
 	return verify.Options{Base: files.Base, WAL: files.WAL, Final: files.Final}
 }
 
 func (r longRound) verifyCorpus(o verify.Options) *verify.Report {
 	r.Logf("segment blocks %d, memtable bytes %d", o.SegmentBlocks, o.MemtableBytes)
 	v, err := verify.Run(r.Context(), o)
-	r.must(err)
+	noError(r.T, err)
 	if !v.OK() {
 		r.Fatalf("%d mismatches, %d damaged pages, unknown records %q, violated invariants %q; the first: %+v",
 			v.Mismatches, v.Damaged, v.Unknown, v.Violations, v.Found[:min(len(v.Found), 5)])
@@ -154,7 +149,7 @@ func TestLongRunKills(t *testing.T) {
 			Binary: everpage, Major: *longRunMajor, Dir: r.dir, Seed: r.random.Uint64(), Args: args, Logf: r.Logf,
 			NodeKills: max(4, kills(8, 8)), PrimaryKills: kills(2, 3), BothKills: kills(1, 3),
 		})
-		r.must(err)
+		noError(r.T, err)
 		r.Logf("%d kills, %d commits, %d pages compared", res.NodeKills+res.PrimaryKills+2*res.BothKills, res.Commits, res.Final.Final.Pages)
 	})
 }
@@ -177,15 +172,15 @@ func (r longRound) checkCopies(isClone func(i int) bool) {
 		o.InitdbArgs = []string{"--data-checksums"}
 	}
 	h, err := restoretest.Make(r.Context(), r.dir, o)
-	r.must(err)
+	noError(r.T, err)
 	defer h.Close()
 	r.Logf("workload %+v, initdb %q, from %s to %s, sections %v", o.Workload, o.InitdbArgs, h.From, h.To, h.Marks)
 	// Boundaries visits the sections in a fixed order, so a short round samples from the LSNs of a longer one.
 	lsns, err := h.Boundaries(r.random, max(20, *longRunCopies))
-	r.must(err)
+	noError(r.T, err)
 	for i, k := range r.random.Perm(len(lsns))[:*longRunCopies] {
 		res, err := h.Check(r.Context(), lsns[k], restoretest.Checks{Amcheck: true, Stock: true, Crash: true, Clone: isClone(i), Standby: !isClone(i)})
-		r.must(err)
+		noError(r.T, err)
 		r.Log(res)
 	}
 }
@@ -196,7 +191,7 @@ func TestLongRunCloneFaults(t *testing.T) {
 		res, err := clonetest.Run(r.Context(), clonetest.Options{
 			Binary: everpage, Major: *longRunMajor, Dir: r.dir, Seed: r.random.Uint64(), Faults: *longRunFaults, Note: r.Logf,
 		})
-		r.must(err)
+		noError(r.T, err)
 		r.Logf("%+v", *res)
 	})
 }
@@ -208,7 +203,7 @@ func TestLongRunLoss(t *testing.T) {
 			Binary: everpage, Dir: r.dir, Seed: r.random.Uint64(), Logf: r.Logf,
 			Scale: *lossScale, Load: *lossLoad, LSNs: *lossLSNs, Stock: (*lossLSNs + 9) / 10,
 		})
-		r.must(err)
+		noError(r.T, err)
 		r.Logf("%+v", *res)
 	})
 }

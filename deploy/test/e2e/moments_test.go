@@ -28,18 +28,14 @@ func inZone(t *testing.T, n *nodetest.Node, zone string, args ...string) *exec.C
 // onTerminal runs a command with a pseudo-terminal as its input, its output or both, and types an answer.
 func onTerminal(t *testing.T, cmd *exec.Cmd, input, output bool, answer string) (shown string, code int) {
 	t.Helper()
-	must := func(err error) {
-		t.Helper()
-		noError(t, err)
-	}
 	master, err := os.OpenFile("/dev/ptmx", os.O_RDWR|unix.O_NOCTTY, 0)
-	must(err)
+	noError(t, err)
 	defer master.Close()
-	must(unix.IoctlSetPointerInt(int(master.Fd()), unix.TIOCSPTLCK, 0))
+	noError(t, unix.IoctlSetPointerInt(int(master.Fd()), unix.TIOCSPTLCK, 0))
 	number, err := unix.IoctlGetInt(int(master.Fd()), unix.TIOCGPTN)
-	must(err)
+	noError(t, err)
 	terminal, err := os.OpenFile("/dev/pts/"+strconv.Itoa(number), os.O_RDWR|unix.O_NOCTTY, 0)
-	must(err)
+	noError(t, err)
 	cmd.Stderr = terminal
 	if input {
 		cmd.Stdin = terminal
@@ -48,9 +44,9 @@ func onTerminal(t *testing.T, cmd *exec.Cmd, input, output bool, answer string) 
 		cmd.Stdout = terminal
 	}
 	_, err = master.WriteString(answer + "\n")
-	must(err)
-	must(cmd.Start())
-	must(terminal.Close())
+	noError(t, err)
+	noError(t, cmd.Start())
+	noError(t, terminal.Close())
 	all, _ := io.ReadAll(master) // ends with EIO when the command has exited
 	if err := cmd.Wait(); cmd.ProcessState == nil {
 		t.Fatal(err)

@@ -43,20 +43,16 @@ func runPageClient(t *testing.T, dir string, args ...string) (stdout []byte, std
 // writeForeignCertificate writes a reader's certificate of a cluster that no node belongs to, and that cluster's CA.
 func writeForeignCertificate(t *testing.T, cert, ca string) {
 	t.Helper()
-	check := func(err error) {
-		t.Helper()
-		noError(t, err)
-	}
 	authority, err := pki.NewAuthority("main", time.Now())
-	check(err)
+	noError(t, err)
 	key, _, err := pki.NewKey()
-	check(err)
+	noError(t, err)
 	leaf, err := authority.Issue(pki.Reader, "app", key.Public(), time.Hour, time.Now())
-	check(err)
+	noError(t, err)
 	content, err := pki.EncodePEM(key, leaf.Raw, [][]byte{authority.Certificate})
-	check(err)
-	check(os.WriteFile(cert, content, 0o600))
-	check(os.WriteFile(ca, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: authority.Certificate}), 0o600))
+	noError(t, err)
+	noError(t, os.WriteFile(cert, content, 0o600))
+	noError(t, os.WriteFile(ca, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: authority.Certificate}), 0o600))
 }
 
 // The Go program of docs/reference/page-api.md and the Python client read the primary's pages over TLS. Each of three

@@ -46,7 +46,7 @@ func TestPastedInput_Slow(t *testing.T) {
 	refuses(2, "quote", "row history User name='x")
 
 	bin, err := pgtest.Fetch(t.Context(), pgtest.DefaultMajor)
-	u.check(err)
+	noError(t, err)
 	const total = `select sum(n) from "User"`
 	runScript := func(undo string) {
 		t.Helper()
@@ -60,7 +60,7 @@ func TestPastedInput_Slow(t *testing.T) {
 	dev := u.run("branch create dev --from main $endpoint", uriPattern)
 	want(t, dev, `update "User" set n = n + 3 where "userId" = 1 returning n`, "3")
 	u.vars["inBranch"], err = pgtest.Query(t.Context(), dev, `delete from "User" where "userId" = 1 returning txid_current()`)
-	u.check(err)
+	noError(t, err)
 	runScript("undo xid-$inBranch --branch dev --file $dir/dev.sql $clones")
 	want(t, dev, total, "3")
 	want(t, u.run("branch create other --source dev --from main $endpoint", uriPattern), total, "0")

@@ -109,27 +109,23 @@ func TestRecoveryFindsANewerTimeline_Slow(t *testing.T) {
 	s, n := newSmallSegmentPrimary(t), newNode(t, "--store", "file://"+dir, "--archive-every", "200ms", "--shards", "2")
 	attach(t, n, s)
 	n.Must(t, "backup", "now")
-	must := func(err error) {
-		t.Helper()
-		noError(t, err)
-	}
 	for _, kind := range []string{"root", "manifests", "layers"} {
-		must(os.CopyFS(filepath.Join(older, kind), os.DirFS(filepath.Join(dir, kind))))
+		noError(t, os.CopyFS(filepath.Join(older, kind), os.DirFS(filepath.Join(dir, kind))))
 	}
 	s.MustSQL(t, "postgres", "create table before as select generate_series(1, 50000) i")
 	archivedAll(t, n, s)
-	must(s.Stop(t.Context(), pgtest.Fast))
-	must(s.MakeStandby())
-	must(s.StartAgain(t.Context()))
+	noError(t, s.Stop(t.Context(), pgtest.Fast))
+	noError(t, s.MakeStandby())
+	noError(t, s.StartAgain(t.Context()))
 	s.MustSQL(t, "postgres", "select pg_promote()")
 	s.MustSQL(t, "postgres", "create table after as select 1")
 	onBranch(t, n, 2, 2)
 	end := archivedAll(t, n, s)
 	sum, _, err := n.Digest(t.Context(), end)
-	must(err)
+	noError(t, err)
 	n.Kill9()
 	s.Close()
-	must(os.CopyFS(filepath.Join(older, "wal"), os.DirFS(filepath.Join(dir, "wal"))))
+	noError(t, os.CopyFS(filepath.Join(older, "wal"), os.DirFS(filepath.Join(dir, "wal"))))
 
 	for _, mode := range []string{"--read-only=true", "--read-only=false"} { // detached, and attached to a lost primary
 		recovered := newNode(t, "--store", "file://"+older, "--recover", mode)

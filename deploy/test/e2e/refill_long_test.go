@@ -42,11 +42,6 @@ func newAbsence(t *testing.T, source string, args ...string) *absence {
 	return a
 }
 
-func (a *absence) must(err error) {
-	a.t.Helper()
-	noError(a.t, err)
-}
-
 func (a *absence) awaitReplicas() {
 	a.t.Helper()
 	caughtUp(a.t, a.away, a.primary)
@@ -67,7 +62,7 @@ func (a *absence) write() pg.LSN {
 func (a *absence) record(at pg.LSN) {
 	a.t.Helper()
 	digest, _, err := a.nodes[0].Digest(a.t.Context(), at)
-	a.must(err)
+	noError(a.t, err)
 	a.digests[at] = digest
 }
 
@@ -90,7 +85,7 @@ func (a *absence) expireWAL() {
 func (a *absence) segments(n *nodetest.Node) (names []string) {
 	for _, dir := range []string{"spool", "sources/*/spool"} {
 		paths, err := filepath.Glob(filepath.Join(n.Data(), dir, strings.Repeat("[0-9A-F]", 24)))
-		a.must(err)
+		noError(a.t, err)
 		for _, path := range paths {
 			names = append(names, filepath.Base(path))
 		}
@@ -101,7 +96,7 @@ func (a *absence) segments(n *nodetest.Node) (names []string) {
 // comeBack starts the third node, and waits until it is a full replica after one refill.
 func (a *absence) comeBack() {
 	a.t.Helper()
-	a.must(a.away.StartAgain(a.t.Context()))
+	noError(a.t, a.away.StartAgain(a.t.Context()))
 	a.checkDigests() // reads are right while it is behind
 	eventually(a.t, "node3 refills itself", func() (bool, string) { return strings.Contains(a.away.Log(), refillMessage), "" })
 	a.awaitReplicas()
@@ -139,7 +134,7 @@ func TestRefillInEachSituation(t *testing.T) {
 		uri := endpoint.branch(a.nodes[0], "create", "dev")
 		mustQuery(t, uri, "with gone as (delete from f0 where i > 10 returning i) select count(*) from gone")
 		waitBranch(t, a.nodes[0], "dev", "asleep")
-		a.must(a.away.Stop())
+		noError(t, a.away.Stop())
 		a.record(a.write())
 		a.expireWAL()
 		a.comeBack()
@@ -155,10 +150,10 @@ func TestRefillInEachSituation(t *testing.T) {
 		caughtUp(t, a.away, a.primary)
 		a.away.Must(t, "cluster", "set", "replicas", "1")
 		settled(t, a.away, map[string]int{"node1": 1, "node2": 1, "node3": 1})
-		a.must(a.away.Stop())
+		noError(t, a.away.Stop())
 		a.write()
 		a.expireWAL()
-		a.must(a.away.StartAgain(t.Context()))
+		noError(t, a.away.StartAgain(t.Context()))
 		eventually(t, "doctor names the obstacle", func() (bool, string) {
 			report := a.nodes[0].Run(t.Context(), "doctor").Stdout
 			return strings.Contains(report, "only full replica"), report

@@ -32,8 +32,8 @@ func restoreMountSetUp(t *testing.T) *restoreMountScene {
 	settings := primarySettings(map[string]string{"max_wal_size": "32MB", "min_wal_size": "32MB", "wal_keep_size": "0"})
 	s.primary = pgtest.New(t, pgtest.Config{Major: pgtest.DefaultMajor, Settings: settings, InitdbArgs: []string{"--data-checksums"}})
 	parent := filepath.Join(t.TempDir(), "with space")
-	s.must(s.primary.MakeDir(parent))
-	s.must(s.primary.MakeDir(parent + "/space"))
+	noError(t, s.primary.MakeDir(parent))
+	noError(t, s.primary.MakeDir(parent+"/space"))
 	s.dir = filepath.Join(parent, "restored")
 	s.primary.MustSQL(t, "postgres", fmt.Sprintf("create tablespace space location '%s/space'", parent),
 		"create table t tablespace space as select i, md5(i::text) v from generate_series(1, 20000) i", "create index on t (i)")
@@ -42,17 +42,12 @@ func restoreMountSetUp(t *testing.T) *restoreMountScene {
 	caughtUp(t, s.node, s.primary)
 	var err error
 	s.clones, err = nodetest.StartClones(s.node)
-	s.must(err)
+	noError(t, err)
 	t.Cleanup(func() {
 		s.node.Run(context.Background(), s.command("--unmount", "--force")...) // it may be unmounted already
-		s.must(s.clones.Close())
+		noError(t, s.clones.Close())
 	})
 	return s
-}
-
-func (s *restoreMountScene) must(err error) {
-	s.Helper()
-	noError(s.T, err)
 }
 
 func (s *restoreMountScene) command(flags ...string) []string {
@@ -63,7 +58,7 @@ func (s *restoreMountScene) command(flags ...string) []string {
 func (s *restoreMountScene) state(flags ...string) string {
 	s.Helper()
 	var result struct{ State string }
-	s.must(s.node.JSON(s.Context(), &result, s.command(flags...)...))
+	noError(s.T, s.node.JSON(s.Context(), &result, s.command(flags...)...))
 	return result.State
 }
 
@@ -85,7 +80,7 @@ func (s *restoreMountScene) awaitComplete() {
 func (s *restoreMountScene) start() *pgtest.Server {
 	s.Helper()
 	server, err := pgtest.Open(s.Context(), s.dir, pgtest.Config{Major: pgtest.DefaultMajor, Settings: map[string]string{"fsync": "on"}})
-	s.must(err)
+	noError(s.T, err)
 	pgtest.CloseWith(s.T, server)
 	return server
 }
@@ -105,7 +100,7 @@ func (s *restoreMountScene) signalMount(signal syscall.Signal) {
 	if err != nil || mount == 0 {
 		s.Fatalf("no mount process: %v", err)
 	}
-	s.must(syscall.Kill(mount, signal))
+	noError(s.T, syscall.Kill(mount, signal))
 }
 
 func (s *restoreMountScene) digest(server *pgtest.Server) string {
@@ -118,7 +113,7 @@ func TestRestoreMountInPlace(t *testing.T) {
 	t.Parallel()
 	s := restoreMountSetUp(t)
 	before := s.digest(s.primary)
-	s.must(s.primary.Kill9(t.Context()))
+	noError(t, s.primary.Kill9(t.Context()))
 	refused(t, s.node, 2, []string{"--disk on a primary requires --take-over"}, s.command("--in-place", "--mount", "--disk", "1GB")...)
 	refused(t, s.node, 3, []string{"neither a mounted restore"}, s.command("--remount")...)
 	s.node.Must(t, s.command("--in-place", "--mount")...)
@@ -138,14 +133,14 @@ func TestRestoreMountInPlace(t *testing.T) {
 	s.node.Kill9()
 	refused(t, s.node, 1, []string{"a server is running"}, s.command("--unmount", "--force")...)
 	stored, err := os.Stat(clone.OverlayOf(s.dir))
-	s.must(err)
-	s.must(server.Stop(t.Context(), pgtest.Fast))
+	noError(t, err)
+	noError(t, server.Stop(t.Context(), pgtest.Fast))
 	s.expect("ordinary", "--unmount")
 	s.expect("ordinary", "--remount")
 	if now, err := os.Stat(s.dir); err != nil || !os.SameFile(stored, now) {
 		t.Fatalf("the directory is not the former overlay: %v", err)
 	}
-	s.must(server.StartAgain(t.Context()))
+	noError(t, server.StartAgain(t.Context()))
 	want(t, server.URI("postgres"), restoreMountDigest, after)
 }
 
@@ -169,7 +164,7 @@ func TestRestoreMountOfSmallStandby_Slow(t *testing.T) {
 	follows := func() {
 		t.Helper()
 		s.primary.MustSQL(t, "postgres", "update t set v = md5(v) where i < 5000", "checkpoint")
-		s.must(standby.WaitReplayed(t.Context(), flushed(t, s.primary).String()))
+		noError(t, standby.WaitReplayed(t.Context(), flushed(t, s.primary).String()))
 		want(t, standby.URI("postgres"), restoreMountDigest, s.digest(s.primary))
 	}
 	follows()
@@ -186,34 +181,34 @@ func TestRestoreMountOfSmallStandby_Slow(t *testing.T) {
 	s.signalMount(syscall.SIGKILL)
 	eventually(t, "the server is gone", func() (bool, string) { return !standby.Running(), "it is running" })
 	s.expect("dependent", "--remount")
-	s.must(standby.StartAgain(t.Context()))
+	noError(t, standby.StartAgain(t.Context()))
 	follows()
 
 	// After a reboot its disk is late, and another cluster lies beneath. Even giving it up keeps its pages then.
-	s.must(standby.Kill9(t.Context()))
+	noError(t, standby.Kill9(t.Context()))
 	_ = s.clones.KillSupervisor() // it reports the signal
 	s.signalMount(syscall.SIGKILL)
 	eventually(t, "the mount has exited", func() (bool, string) { return overlay.CheckClosed(clone.OverlayOf(s.dir)) == nil, "" })
-	s.must(fusefs.Abort(s.dir))
+	noError(t, fusefs.Abort(s.dir))
 	if standby.StartAgain(t.Context()) == nil {
 		t.Fatal("a server has started on a directory that is not mounted")
 	}
 	refused(t, s.node, 1, []string{"another supervisor"}, "restore", s.dir, "--remount", "--clones", t.TempDir())
-	s.must(os.Rename(clone.OverlayOf(s.dir), s.dir+".late"))
-	s.must(os.Mkdir(s.dir+"/global", 0o700))
-	s.must(os.WriteFile(s.dir+"/global/pg_control", nil, 0o600))
-	s.must(s.clones.Supervise())
+	noError(t, os.Rename(clone.OverlayOf(s.dir), s.dir+".late"))
+	noError(t, os.Mkdir(s.dir+"/global", 0o700))
+	noError(t, os.WriteFile(s.dir+"/global/pg_control", nil, 0o600))
+	noError(t, s.clones.Supervise())
 	refused(t, s.node, 1, []string{"check that the file system is mounted"}, s.command("--remount")...)
-	s.must(os.RemoveAll(s.dir))
+	noError(t, os.RemoveAll(s.dir))
 	s.expect("abandoned", "--unmount", "--force")
 	if status := s.node.Must(t, "status"); !strings.Contains(status, s.dir) {
 		t.Fatalf("the lease is gone:\n%s", status)
 	}
 
 	// The overlay alone is enough to mount it again.
-	s.must(os.Rename(s.dir+".late", clone.OverlayOf(s.dir)))
+	noError(t, os.Rename(s.dir+".late", clone.OverlayOf(s.dir)))
 	s.expect("dependent", "--remount")
-	s.must(standby.StartAgain(t.Context()))
+	noError(t, standby.StartAgain(t.Context()))
 	follows()
 
 	// After a promotion it fetches all pages, and the next crash leaves an ordinary directory.
@@ -223,7 +218,7 @@ func TestRestoreMountOfSmallStandby_Slow(t *testing.T) {
 	s.signalMount(syscall.SIGKILL)
 	eventually(t, "the server is gone", func() (bool, string) { return !standby.Running(), "it is running" })
 	s.expect("ordinary", "--remount")
-	s.must(standby.StartAgain(t.Context()))
+	noError(t, standby.StartAgain(t.Context()))
 	want(t, standby.URI("postgres"), restoreMountDigest, promoted)
 }
 
@@ -232,19 +227,19 @@ func TestStandbyCloneChecksSpaceAndReportsLag_Slow(t *testing.T) {
 	t.Parallel()
 	s := restoreMountSetUp(t)
 	bin, err := pgtest.Fetch(t.Context(), pgtest.DefaultMajor)
-	s.must(err)
+	noError(t, err)
 	s.primary.MustSQL(t, "postgres", "insert into t values (0)")
 	create := []string{"clone", "create", "reports", "--standby", "--pg-bin", bin, "--clones"}
 	if out := s.node.Must(t, append(create, s.clones.Dir, "--disk", "192MB")...); !strings.Contains(out, "is catching up") {
 		t.Errorf("the output does not say that the standby is behind:\n%s", out)
 	}
 	small, err := os.MkdirTemp("/tmp", "evc") // a socket's path is short
-	s.must(err)
+	noError(t, err)
 	defer os.Remove(small)
-	s.must(syscall.Mount("none", small, "tmpfs", 0, "size=64m,mode=755"))
+	noError(t, syscall.Mount("none", small, "tmpfs", 0, "size=64m,mode=755"))
 	defer syscall.Unmount(small, syscall.MNT_DETACH)
 	clones, err := nodetest.StartClonesIn(small, s.node)
-	s.must(err)
+	noError(t, err)
 	defer clones.Close()
 	refused(t, s.node, 1, []string{"not enough disk space", "--disk"}, append(create, small)...)
 }

@@ -30,7 +30,7 @@ func TestSourcesUnderFaults(t *testing.T) {
 	var majors []int
 	for text := range strings.SplitSeq(*fleetMajors, ",") {
 		major, err := strconv.Atoi(text)
-		f.must(err)
+		noError(t, err)
 		majors = append(majors, major)
 	}
 	if len(majors) < 2 {
@@ -88,7 +88,7 @@ func TestSourcesUnderFaults(t *testing.T) {
 	f.proceed()
 
 	step("the dead and the detached primary return")
-	f.must(dead.primary.StartAgain(t.Context()))
+	noError(t, dead.primary.StartAgain(t.Context()))
 	attach(t, f.anyNode(detached), detached.primary)
 	f.setQuorum(detached, fleetQuorum)
 	f.startWriter(dead)
@@ -159,9 +159,9 @@ func (f *fleet) addAll(majors []int) (original, copied *fleetSource) {
 		primaries, names = append(primaries, f.newPrimary(major, initdb...)), append(names, fmt.Sprintf("pg%d", major))
 	}
 	first, dir := primaries[0], filepath.Join(f.t.TempDir(), "copy")
-	f.must(first.Stop(f.t.Context(), pgtest.Fast))
-	f.must(first.CopyCold(dir))
-	f.must(first.StartAgain(f.t.Context()))
+	noError(f.t, first.Stop(f.t.Context(), pgtest.Fast))
+	noError(f.t, first.CopyCold(dir))
+	noError(f.t, first.StartAgain(f.t.Context()))
 	primaries, names = append(primaries, restoredServerOf(f.t, majors[0], dir)), append(names, "copy")
 	names[f.random.IntN(len(names))] = "default"
 	for i, primary := range primaries {
@@ -219,11 +219,11 @@ func (f *fleet) duringBaseBackup(name string, primary *pgtest.Server, meanwhile 
 func (f *fleet) killPrimary(s *fleetSource) {
 	f.t.Logf("the primary of source %s is killed", s.name)
 	var info branches
-	f.must(f.anyNode(s).JSON(f.t.Context(), &info, "info"))
+	noError(f.t, f.anyNode(s).JSON(f.t.Context(), &info, "info"))
 	branch := info.Branches[len(info.Branches)-1].Number
 
 	f.kill(f.random.IntN(3))
-	f.must(s.primary.Kill9(f.t.Context()))
+	noError(f.t, s.primary.Kill9(f.t.Context()))
 	_ = f.stopWriter(s) // it may have noticed
 	acked := s.ledger.Commits()
 	m := fleetMoment{target: []string{"--branch", fmt.Sprint(branch), "--xid", acked[len(acked)-1].Receipt}, acked: acked}
@@ -257,7 +257,7 @@ func (f *fleet) failover(s *fleetSource) {
 func (f *fleet) detach(s *fleetSource) {
 	f.t.Logf("source %s is detached", s.name)
 	f.mark(s)
-	f.must(f.stopWriter(s))
+	noError(f.t, f.stopWriter(s))
 	f.setQuorum(s, "")
 	f.anyNode(s).Must(f.t, "detach")
 	if slots, _ := slotsOf(f.t, s.primary); slots != "" {
@@ -267,7 +267,7 @@ func (f *fleet) detach(s *fleetSource) {
 
 func (f *fleet) setQuorum(s *fleetSource, names string) {
 	s.primary.MustSQL(f.t, "postgres", "alter system set synchronous_standby_names = '"+names+"'", "select pg_reload_conf()")
-	f.must(s.primary.WaitTrue(withPatience(f.t), "select current_setting('synchronous_standby_names') = '"+names+"'"))
+	noError(f.t, s.primary.WaitTrue(withPatience(f.t), "select current_setting('synchronous_standby_names') = '"+names+"'"))
 }
 
 // loseAllNodes deletes the data of all nodes under load. It recovers one from the object store; the other two join it
@@ -275,14 +275,14 @@ func (f *fleet) setQuorum(s *fleetSource, names string) {
 func (f *fleet) loseAllNodes() {
 	f.kill(0, 1, 2)
 	for i, n := range f.cluster.Nodes {
-		f.must(os.RemoveAll(n.Data()))
+		noError(f.t, os.RemoveAll(n.Data()))
 		how := []string{"--join", f.cluster.Nodes[0].Address()}
 		if i == 0 {
 			how = []string{"--recover"}
 		}
 		n.SetArgs(slices.Concat(f.args, how, []string{"--node", fmt.Sprintf("node%d", i+1)})...)
 	}
-	f.must(f.cluster.Nodes[0].StartAgain(f.t.Context()))
+	noError(f.t, f.cluster.Nodes[0].StartAgain(f.t.Context()))
 	delete(f.down, 0)
 }
 
@@ -302,7 +302,7 @@ func (f *fleet) waitReplicated() {
 // finish stops each primary, and compares all of its files with its source. The object store must be sound, too.
 func (f *fleet) finish() {
 	for _, s := range f.sources {
-		f.must(f.stopWriter(s))
+		noError(f.t, f.stopWriter(s))
 		f.settle(s)
 		n := f.anyNode(s)
 		compareStopped(f.t, n, s.primary)

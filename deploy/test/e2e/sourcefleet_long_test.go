@@ -81,7 +81,7 @@ func newFleet(t *testing.T, binary string, env ...string) *fleet {
 	}
 	var err error
 	f.cluster, err = nodetest.StartCluster(t.Context(), 3, nodetest.Config{Binary: binary, Env: env, Data: t.TempDir(), Args: f.args}, nil)
-	f.must(err)
+	noError(t, err)
 	t.Cleanup(func() {
 		_ = f.cluster.Close()
 		for i, n := range f.cluster.Nodes {
@@ -91,11 +91,6 @@ func newFleet(t *testing.T, binary string, env ...string) *fleet {
 		}
 	})
 	return f
-}
-
-func (f *fleet) must(err error) {
-	f.t.Helper()
-	noError(f.t, err)
 }
 
 // await is eventually with longer pauses, for conditions that take a process or several calls to check.
@@ -149,7 +144,7 @@ func (f *fleet) revive() {
 	f.t.Helper()
 	for i, n := range f.cluster.Nodes {
 		if f.down[i] {
-			f.must(n.StartAgain(f.t.Context()))
+			noError(f.t, n.StartAgain(f.t.Context()))
 		}
 	}
 	clear(f.down)
@@ -200,7 +195,7 @@ func (f *fleet) proceed() {
 	}
 	for _, s := range f.busy() {
 		eventually(f.t, "source "+s.name+" acknowledges commits", func() (bool, string) {
-			f.must(context.Cause(s.writer.ended))
+			noError(f.t, context.Cause(s.writer.ended))
 			return s.ledger.Len() >= goal[s], fmt.Sprintf("%d of %d", s.ledger.Len(), goal[s])
 		})
 		end[s] = position(f.t, s.primary)
@@ -263,7 +258,7 @@ func fleetReplicated(members []nodetest.Member) bool {
 func (f *fleet) mark(sources ...*fleetSource) {
 	f.t.Helper()
 	for _, s := range sources {
-		f.must(f.stopWriter(s))
+		noError(f.t, f.stopWriter(s))
 		m := fleetMoment{acked: s.ledger.Commits(), rows: s.primary.MustSQL(f.t, "postgres", fleetDigest)[0][0], lsn: position(f.t, s.primary)}
 		m.target = []string{"--lsn", m.lsn.String()}
 		f.startWriter(s)
@@ -330,15 +325,15 @@ func (f *fleet) checkRestore(s *fleetSource, m fleetMoment) {
 	if out, err := server.Client(t.Context(), "pg_amcheck", "--install-missing", "--heapallindexed", "--schema", "public"); err != nil {
 		t.Errorf("%s: %v\n%s", what, err, out)
 	}
-	f.must(server.Stop(t.Context(), pgtest.Immediate))
-	f.must(os.RemoveAll(dir))
+	noError(f.t, server.Stop(t.Context(), pgtest.Immediate))
+	noError(f.t, os.RemoveAll(dir))
 }
 
 // missing lists the commits that a server lacks.
 func (f *fleet) missing(s *pgtest.Server, commits []ledger.Commit) []ledger.Commit {
 	f.t.Helper()
 	rows, err := ledger.Read(f.t.Context(), s.ConnString("postgres"), "select id, xmin from transfers")
-	f.must(err)
+	noError(f.t, err)
 	return rows.Missing(commits)
 }
 

@@ -50,9 +50,9 @@ func TestStandbyLag_Slow(t *testing.T) {
 	xid = s.commit("update t set v = 0")
 	caughtUp(t, n, s.primary)
 	sender, err := strconv.Atoi(mustQuery(t, s.primary.URI("postgres"), "select pid from pg_stat_replication"))
-	a.check(err)
-	a.check(syscall.Kill(sender, syscall.SIGSTOP))
-	defer func() { a.check(syscall.Kill(sender, syscall.SIGCONT)) }()
+	noError(t, err)
+	noError(t, syscall.Kill(sender, syscall.SIGSTOP))
+	defer func() { noError(t, syscall.Kill(sender, syscall.SIGCONT)) }()
 	s.commit("delete from t; insert into t values (1, 0, 99)")
 	refused(t, n, 7, nil, undo(xid, s.primary.URI("postgres"), "--merge")...)
 	set("wal_receiver_timeout = '1s'") // the apply delay then keeps it from reconnecting
@@ -84,7 +84,7 @@ func TestUndoFromDetachedHistory_Slow(t *testing.T) {
 		create table k (id int primary key references p); insert into k values (1);
 		create table f (id int references d); insert into f values (1)`)
 	home, production := newCloneHome(t, n).Dir, s.primary.URI("postgres")
-	a.check(s.primary.Basebackup(t.Context(), filepath.Join(home, ".copy")))
+	noError(t, s.primary.Basebackup(t.Context(), filepath.Join(home, ".copy")))
 	copied := a.server(pgtest.Open(t.Context(), filepath.Join(home, ".copy"), config))
 	attach(t, n, s.primary)
 	keyless, children := s.commit("delete from log"), s.commit("delete from c")

@@ -102,13 +102,9 @@ func TestNewStandby_Slow(t *testing.T) {
 // recoveryIsCutOff kills the node while a server recovers to the end of the WAL. The server must end instead of opening, and finish when the node is back.
 func recoveryIsCutOff(t *testing.T, n *nodetest.Node, primary *pgtest.Server) {
 	ctx := t.Context()
-	check := func(err error) {
-		t.Helper()
-		noError(t, err)
-	}
 	dir := filepath.Join(t.TempDir(), "recovering")
 	n.Must(t, "restore", dir, "--standby")
-	check(os.Rename(filepath.Join(dir, "standby.signal"), filepath.Join(dir, "recovery.signal")))
+	noError(t, os.Rename(filepath.Join(dir, "standby.signal"), filepath.Join(dir, "recovery.signal")))
 	primary.MustSQL(t, "shop", "select pg_switch_wal()", "insert into later values (100)")
 	last := primary.MustSQL(t, "shop", "select pg_walfile_name(pg_current_wal_lsn())")[0][0]
 	caughtUp(t, n, primary)
@@ -117,22 +113,22 @@ func recoveryIsCutOff(t *testing.T, n *nodetest.Node, primary *pgtest.Server) {
 	command := fmt.Sprintf(`if [ %%f = %s ] && [ ! -e cut ]; then touch held; while [ -e held ]; do sleep 0.1; done; export EVERPAGE_WAIT=1s; fi; %s wal fetch --server %s %%f "%%p"`,
 		last, everpage, n.Address())
 	s, err := pgtest.Open(ctx, dir, pgtest.Config{Dir: t.TempDir(), Settings: map[string]string{"restore_command": command}})
-	check(err)
+	noError(t, err)
 	pgtest.CloseWith(t, s)
 	eventually(t, "recovery asks for the last segment", func() (bool, string) {
 		_, err := os.Stat(filepath.Join(dir, "held"))
 		return err == nil, s.LogTail()
 	})
 	n.Kill9()
-	check(os.Rename(filepath.Join(dir, "held"), filepath.Join(dir, "cut")))
+	noError(t, os.Rename(filepath.Join(dir, "held"), filepath.Join(dir, "cut")))
 	eventually(t, "the server ends", func() (bool, string) { return !s.Running(), s.LogTail() })
 	if log, err := os.ReadFile(s.LogFile()); err != nil || !strings.Contains(string(log), `could not restore file "`+last) || strings.Contains(string(log), "selected new timeline") {
 		t.Errorf("the server did not stop at segment %s: %s, error: %v", last, log, err)
 	}
 
-	check(n.StartAgain(ctx))
+	noError(t, n.StartAgain(ctx))
 	waitState(t, n, "streaming", "")
-	check(s.StartAgain(ctx))
+	noError(t, s.StartAgain(ctx))
 	eventually(t, "the server opens with all rows", func() (bool, string) {
 		got, err := s.Value(ctx, "shop", "select max(a) || ' ' || pg_is_in_recovery() from later")
 		return got == "100 false", fmt.Sprintf("%q, %v", got, err)

@@ -170,7 +170,7 @@ func newStandbyWorld(t *testing.T) *standbyWorld {
 	w.servers = strings.Join(addresses, ",")
 	var err error
 	w.client, err = pageapi.NewClient(addresses)
-	w.must(err)
+	noError(t, err)
 	t.Cleanup(func() { w.client.Close() })
 
 	w.primary = smallSegmentPrimary(t, freePort(t), pgtest.ArchiveSettings(w.archive))
@@ -212,11 +212,6 @@ func newStandbyWorld(t *testing.T) *standbyWorld {
 	return w
 }
 
-func (w *standbyWorld) must(err error) {
-	w.t.Helper()
-	noError(w.t, err)
-}
-
 // try runs a command that knows all nodes.
 func (w *standbyWorld) try(args ...string) (string, error) {
 	r := w.nodes[0].Run(w.t.Context(), append(args, "--server", w.servers, "--quiet")...)
@@ -229,13 +224,13 @@ func (w *standbyWorld) try(args ...string) (string, error) {
 func (w *standbyWorld) run(args ...string) string {
 	w.t.Helper()
 	out, err := w.try(args...)
-	w.must(err)
+	noError(w.t, err)
 	return out
 }
 
 func (w *standbyWorld) acknowledgeBy(names string) {
 	w.primary.MustSQL(w.t, "postgres", fmt.Sprintf("alter system set synchronous_standby_names = '%s'", names))
-	w.must(w.primary.Reload(w.t.Context()))
+	noError(w.t, w.primary.Reload(w.t.Context()))
 }
 
 // here is the end of the primary's WAL.
@@ -294,7 +289,7 @@ func (w *standbyWorld) target() (moment, []string) {
 	m := list[len(list)-1-w.rand.IntN(min(len(list), 5))]
 	flags := []string{"--lsn", m.lsn.String()}
 	var v branches
-	w.must(w.anyNode().JSON(w.t.Context(), &v, "info"))
+	noError(w.t, w.anyNode().JSON(w.t.Context(), &v, "info"))
 	for _, b := range v.Branches {
 		if b.Timeline == m.timeline && !w.contains(m.walPoint) {
 			flags = append(flags, "--branch", fmt.Sprint(b.Number))
@@ -310,7 +305,7 @@ func (w *standbyWorld) anyNode() *nodetest.Node {
 func (w *standbyWorld) clone() {
 	m, flags := w.target()
 	var c struct{ URI string }
-	w.must(w.anyNode().JSON(w.t.Context(), &c, append([]string{"clone", "create", "look", "--clones", w.clones.Dir, "--server", w.servers}, flags...)...))
+	noError(w.t, w.anyNode().JSON(w.t.Context(), &c, append([]string{"clone", "create", "look", "--clones", w.clones.Dir, "--server", w.servers}, flags...)...))
 	want(w.t, c.URI, logDigest, m.rows.String())
 	w.run("clone", "rm", "look", "--clones", w.clones.Dir)
 }
@@ -323,7 +318,7 @@ func (w *standbyWorld) copy() {
 	}
 	dir := filepath.Join(w.t.TempDir(), "copy")
 	w.run(append([]string{"restore", dir}, flags...)...)
-	w.must(os.RemoveAll(dir))
+	noError(w.t, os.RemoveAll(dir))
 }
 
 func (w *standbyWorld) collect() {
@@ -351,7 +346,7 @@ func (w *standbyWorld) toggleNode() {
 		w.down.Kill9()
 		return
 	}
-	w.must(w.down.StartAgain(w.t.Context()))
+	noError(w.t, w.down.StartAgain(w.t.Context()))
 	w.down = nil
 	w.settle()
 }
@@ -360,7 +355,7 @@ func (w *standbyWorld) toggleNode() {
 func (w *standbyWorld) stopConsumers() {
 	for _, c := range w.standbys {
 		if w.rand.IntN(3) > 0 && c.stopped == nil && c.server.Running() {
-			w.must(c.server.Stop(w.t.Context(), pgtest.Immediate))
+			noError(w.t, c.server.Stop(w.t.Context(), pgtest.Immediate))
 			at := w.here()
 			c.stopped = &at
 		}
@@ -372,8 +367,8 @@ func (w *standbyWorld) stopConsumers() {
 func (w *standbyWorld) retire() walPoint {
 	waitArchived(w.t, w.primary)
 	end := w.here()
-	w.must(w.primary.Kill9(w.t.Context()))
-	w.must(os.RemoveAll(w.primary.DataDir()))
+	noError(w.t, w.primary.Kill9(w.t.Context()))
+	noError(w.t, os.RemoveAll(w.primary.DataDir()))
 	return end
 }
 
@@ -384,9 +379,9 @@ func (w *standbyWorld) succeed(next *pgtest.Server, oldEnd walPoint) {
 	segment := next.MustSQL(w.t, "postgres", "select pg_walfile_name(pg_current_wal_lsn())")[0][0]
 	var tli pg.TimelineID
 	_, err := fmt.Sscanf(segment, "%08X", &tli)
-	w.must(err)
+	noError(w.t, err)
 	w.history, err = wal.ReadHistory(next.WALDir(), tli)
-	w.must(err)
+	noError(w.t, err)
 	if got := next.MustSQL(w.t, "postgres", logDigest)[0][0]; got != w.rows.String() {
 		w.t.Fatalf("the new primary has %s, want %s; log: %s", got, w.rows, next.LogTail())
 	}
@@ -465,7 +460,7 @@ func (w *standbyWorld) withCheckPoint(create func() error) {
 		w.settle()
 		err = create()
 	}
-	w.must(err)
+	noError(w.t, err)
 }
 
 func (w *standbyWorld) restoreStandby(dir string, flags ...string) {
@@ -486,8 +481,8 @@ func (w *standbyWorld) renewAll() {
 
 func (w *standbyWorld) renewStandby(c *standbyConsumer) {
 	if c.server != nil {
-		w.must(c.server.Close())
-		w.must(os.RemoveAll(c.server.DataDir()))
+		noError(w.t, c.server.Close())
+		noError(w.t, os.RemoveAll(c.server.DataDir()))
 	}
 	*c = standbyConsumer{name: c.name, create: c.create, server: c.create(filepath.Join(w.t.TempDir(), "standby"))}
 }
@@ -502,9 +497,9 @@ func (w *standbyWorld) renewReceiver() {
 }
 
 func (w *standbyWorld) renewBackup(c *backupConsumer) {
-	w.must(os.RemoveAll(c.dir))
+	noError(w.t, os.RemoveAll(c.dir))
 	c.dir, c.excuses = filepath.Join(w.t.TempDir(), "base"), excuses{}
-	w.must(w.primary.Basebackup(w.t.Context(), c.dir))
+	noError(w.t, w.primary.Basebackup(w.t.Context(), c.dir))
 	c.end = w.here()
 }
 

@@ -27,14 +27,9 @@ type deletion struct {
 	xid, lsn, script string
 }
 
-func (s ancestryScene) check(err error) {
-	s.Helper()
-	noError(s.T, err)
-}
-
 func (s ancestryScene) server(server *pgtest.Server, err error) *pgtest.Server {
 	s.Helper()
-	s.check(err)
+	noError(s.T, err)
 	pgtest.CloseWith(s, server)
 	return server
 }
@@ -102,15 +97,15 @@ func testUndoServers(t *testing.T, major int) {
 	s.primary = s.server(pgtest.Init(ctx, s.config))
 	var err error
 	s.bin, err = pgtest.Fetch(ctx, major)
-	s.check(err)
+	noError(t, err)
 	if major == pgtest.DefaultMajor { // not every build has pg_resetwal
 		var owner syscall.Stat_t
-		s.check(syscall.Stat(s.primary.DataDir(), &owner))
+		noError(t, syscall.Stat(s.primary.DataDir(), &owner))
 		reset := exec.CommandContext(ctx, filepath.Join(s.bin, "pg_resetwal"), "-e", "1", s.primary.DataDir())
 		reset.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: owner.Uid, Gid: owner.Gid, NoSetGroups: true}}
-		s.check(reset.Run())
+		noError(t, reset.Run())
 	}
-	s.check(s.primary.StartAgain(ctx))
+	noError(t, s.primary.StartAgain(ctx))
 	s.endpoint = newEndpoint(t, n, "--pg-bin", s.bin)
 	primary := s.primary.URI("postgres")
 	mustQuery(t, primary, "create table log as select generate_series(1, 9) n; create role clerk login; grant all on log to clerk")
@@ -119,9 +114,9 @@ func testUndoServers(t *testing.T, major int) {
 	}
 	// The snapshot has the primary's timeline. The stray standby takes the same one as the next primary.
 	dir := filepath.Join(s.endpoint.home.Dir, ".snapshot")
-	s.check(s.primary.Stop(ctx, pgtest.Fast))
-	s.check(s.primary.CopyCold(dir))
-	s.check(s.primary.StartAgain(ctx))
+	noError(t, s.primary.Stop(ctx, pgtest.Fast))
+	noError(t, s.primary.CopyCold(dir))
+	noError(t, s.primary.StartAgain(ctx))
 	copied := s.server(pgtest.Open(ctx, dir, s.config))
 	snapshot := copied.URI("postgres")
 	stray := s.server(s.primary.Standby(ctx, "stray", s.config)).URI("postgres")
@@ -151,7 +146,7 @@ func testUndoServers(t *testing.T, major int) {
 			name := fmt.Sprint(name, after)
 			target := []string{"--xid", d.xid, fmt.Sprint("--before=", !after)}
 			var clone struct{ URI string }
-			s.check(d.of.JSON(ctx, &clone, append([]string{"clone", "create", name, "--clones", s.endpoint.home.Dir, "--pg-bin", s.bin}, target...)...))
+			noError(t, d.of.JSON(ctx, &clone, append([]string{"clone", "create", name, "--clones", s.endpoint.home.Dir, "--pg-bin", s.bin}, target...)...))
 			s.script("clone "+name, d, s.overtake(clone.URI, d), after)
 			dir := filepath.Join(s.endpoint.home.Dir, "."+name)
 			d.of.Must(t, append([]string{"restore", dir}, target...)...)
@@ -180,7 +175,7 @@ func testUndoServers(t *testing.T, major int) {
 	s.script("the parent branch", inChild, s.overtake(dev, inChild), false)
 
 	d, applied := s.delete(n, primary), s.delete(n, primary)
-	s.check(s.primary.Stop(ctx, pgtest.Fast))
+	noError(t, s.primary.Stop(ctx, pgtest.Fast))
 	next := standby.URI("postgres")
 	mustQuery(t, next, "select pg_promote()")
 	attach(t, n, standby)

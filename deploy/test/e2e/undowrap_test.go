@@ -35,26 +35,22 @@ func TestUndoAcrossWraparound(t *testing.T) {
 
 // newPrimaryAtXID starts a server whose rows are frozen, and which assigns a given transaction ID next.
 func newPrimaryAtXID(t *testing.T, bin string, xid pg.TransactionID) *pgtest.Server {
-	check := func(err error) {
-		t.Helper()
-		noError(t, err)
-	}
 	settings := primarySettings()
 	settings["autovacuum"] = "off"
 	primary := pgtest.New(t, pgtest.Config{Settings: settings})
 	primary.MustSQL(t, "postgres", "vacuum freeze")
-	check(primary.Stop(t.Context(), pgtest.Fast))
+	noError(t, primary.Stop(t.Context(), pgtest.Fast))
 
 	var owner syscall.Stat_t
-	check(syscall.Stat(primary.DataDir(), &owner))
+	noError(t, syscall.Stat(primary.DataDir(), &owner))
 	reset := exec.CommandContext(t.Context(), filepath.Join(bin, "pg_resetwal"), "-x", fmt.Sprint(xid), "-u", fmt.Sprint(xid), primary.DataDir())
 	reset.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: owner.Uid, Gid: owner.Gid, NoSetGroups: true}}
-	check(reset.Run())
+	noError(t, reset.Run())
 
 	// The server needs the segment of pg_xact for that ID.
 	segment := filepath.Join(primary.DataDir(), "pg_xact", fmt.Sprintf("%04X", xid/pg.XactsPerPage/pg.SLRUPagesPerSegment))
-	check(os.Rename(filepath.Join(primary.DataDir(), "pg_xact", "0000"), segment))
-	check(os.WriteFile(segment, make([]byte, pg.SLRUPagesPerSegment*pg.BlockSize), 0o600))
-	check(primary.StartAgain(t.Context()))
+	noError(t, os.Rename(filepath.Join(primary.DataDir(), "pg_xact", "0000"), segment))
+	noError(t, os.WriteFile(segment, make([]byte, pg.SLRUPagesPerSegment*pg.BlockSize), 0o600))
+	noError(t, primary.StartAgain(t.Context()))
 	return primary
 }

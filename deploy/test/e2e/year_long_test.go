@@ -218,11 +218,6 @@ func (o *operation) newName(prefix string) string {
 
 func (o *operation) newPath(prefix string) string { return filepath.Join(o.dir, o.newName(prefix)) }
 
-func (o *operation) must(err error) {
-	o.t.Helper()
-	noError(o.t, err)
-}
-
 func (o *operation) logf(format string, args ...any) {
 	o.t.Helper()
 	o.t.Logf("%s %s", time.Now().Format(time.TimeOnly), fmt.Sprintf(format, args...))

@@ -60,7 +60,7 @@ func (o *operation) observe() *recordedMoment {
 	m := &recordedMoment{name: o.newName("moment"), timeline: o.timeline(), digest: o.value(keptDigest)}
 	m.time = o.value("select clock_timestamp()")
 	lsn, err := o.primary.CurrentLSN(o.t.Context())
-	o.must(err)
+	noError(o.t, err)
 	m.lsn = parseLSN(o.t, lsn)
 	m.since = m.lsn
 	o.moments = append(o.moments, m)
@@ -176,7 +176,7 @@ func (o *operation) targetOf(n *operatedNode, m *recordedMoment) []string {
 		return []string{"--name", m.name}
 	}
 	var info branches
-	o.must(n.JSON(o.t.Context(), &info, "info"))
+	noError(o.t, n.JSON(o.t.Context(), &info, "info"))
 	var target []string
 	for i, b := range info.Branches {
 		if i > 0 && b.Parent == 0 {

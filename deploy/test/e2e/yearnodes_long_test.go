@@ -54,7 +54,7 @@ func (o *operation) launch(extra ...string) (*operatedNode, error) {
 
 func (o *operation) addNode(extra ...string) *operatedNode {
 	n, err := o.launch(extra...)
-	o.must(err)
+	noError(o.t, err)
 	o.nodes = append(o.nodes, n)
 	return n
 }
@@ -99,7 +99,7 @@ func (o *operation) kill(nodes ...*operatedNode) {
 
 func (o *operation) start(nodes ...*operatedNode) {
 	for _, n := range nodes {
-		o.must(n.StartAgain(o.t.Context()))
+		noError(o.t, n.StartAgain(o.t.Context()))
 	}
 }
 
@@ -107,7 +107,7 @@ func (o *operation) start(nodes ...*operatedNode) {
 func (o *operation) destroy(nodes ...*operatedNode) {
 	o.kill(nodes...)
 	for _, n := range nodes {
-		o.must(os.RemoveAll(n.Data()))
+		noError(o.t, os.RemoveAll(n.Data()))
 	}
 	o.nodes = slices.DeleteFunc(slices.Clone(o.nodes), func(n *operatedNode) bool { return slices.Contains(nodes, n) })
 }
@@ -129,15 +129,15 @@ func (o *operation) outdate(nodes ...*operatedNode) {
 	o.kill(nodes...)
 	for _, n := range nodes {
 		o.logf("taking a snapshot of %s", n.name)
-		o.must(exec.Command("cp", "-a", n.Data(), n.Data()+".snapshot").Run())
+		noError(o.t, exec.Command("cp", "-a", n.Data(), n.Data()+".snapshot").Run())
 	}
 	o.start(nodes...)
 	o.settle()
 	o.moveOn()
 	o.kill(nodes...)
 	for _, n := range nodes {
-		o.must(os.RemoveAll(n.Data()))
-		o.must(os.Rename(n.Data()+".snapshot", n.Data()))
+		noError(o.t, os.RemoveAll(n.Data()))
+		noError(o.t, os.Rename(n.Data()+".snapshot", n.Data()))
 	}
 }
 
@@ -157,7 +157,7 @@ func (o *operation) setDisksBack() {
 	for _, n := range o.nodes {
 		err := n.StartAgain(o.t.Context())
 		if !refuses(n) {
-			o.must(err)
+			noError(o.t, err)
 		}
 	}
 	eventually(o.t, "the outdated cluster stops or collects garbage", func() (bool, string) {
@@ -216,7 +216,7 @@ func (o *operation) keepNodeAway() {
 // restartAll stops and starts one node after another. The extra arguments apply to this start only.
 func (o *operation) restartAll(extra ...string) {
 	for _, n := range o.nodes {
-		o.must(n.Stop())
+		noError(o.t, n.Stop())
 		n.SetArgs(slices.Concat(n.args, extra)...)
 		o.start(n)
 		n.SetArgs(n.args...)
@@ -251,7 +251,7 @@ func (o *operation) changeAddresses() {
 	var addresses []string
 	for range o.nodes {
 		port, err := pgtest.HoldPort(host)
-		o.must(err)
+		noError(o.t, err)
 		o.t.Cleanup(port.Release)
 		addresses = append(addresses, fmt.Sprintf("%s:%d", host, port.Number))
 	}

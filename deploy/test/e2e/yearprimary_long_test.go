@@ -45,7 +45,7 @@ func (l *steadyLoad) run(ctx context.Context) {
 
 func (o *operation) startPrimary() {
 	port, err := pgtest.HoldPort("127.0.0.1") // for all servers that become the primary
-	o.must(err)
+	noError(o.t, err)
 	o.t.Cleanup(port.Release)
 	o.primary = smallSegmentPrimary(o.t, port.Number, map[string]string{
 		"wal_keep_size": fmt.Sprint(yearKeptSegments, "MB"), "max_wal_size": "64MB", "wal_recycle": "off", "max_replication_slots": "30",
@@ -73,7 +73,7 @@ func (o *operation) value(query string) string {
 
 func (o *operation) timeline() uint32 {
 	timeline, err := strconv.ParseUint(o.value("select left(pg_walfile_name(pg_current_wal_lsn()), 8)"), 16, 32)
-	o.must(err)
+	noError(o.t, err)
 	return uint32(timeline)
 }
 
@@ -91,9 +91,9 @@ func (o *operation) work() *recordedMoment {
 
 // switchOver moves the primary to the next timeline without losing a commit.
 func (o *operation) switchOver() {
-	o.must(o.primary.Stop(o.t.Context(), pgtest.Fast))
-	o.must(o.primary.MakeStandby())
-	o.must(o.primary.StartAgain(o.t.Context()))
+	noError(o.t, o.primary.Stop(o.t.Context(), pgtest.Fast))
+	noError(o.t, o.primary.MakeStandby())
+	noError(o.t, o.primary.StartAgain(o.t.Context()))
 	o.sql("select pg_promote()")
 }
 
@@ -101,13 +101,13 @@ func (o *operation) switchOver() {
 func (o *operation) failOver() {
 	standby := o.newPath("standby")
 	fork := flushed(o.t, o.primary)
-	o.must(o.primary.Stop(o.t.Context(), pgtest.Fast))
-	o.must(o.primary.CopyCold(standby))
-	o.must(o.primary.StartAgain(o.t.Context()))
+	noError(o.t, o.primary.Stop(o.t.Context(), pgtest.Fast))
+	noError(o.t, o.primary.CopyCold(standby))
+	noError(o.t, o.primary.StartAgain(o.t.Context()))
 	slots := filepath.Join(standby, "pg_replslot")
-	o.must(os.RemoveAll(slots))
-	o.must(os.Mkdir(slots, 0o700))
-	o.must(os.WriteFile(filepath.Join(standby, "standby.signal"), nil, 0o600))
+	noError(o.t, os.RemoveAll(slots))
+	noError(o.t, os.Mkdir(slots, 0o700))
+	noError(o.t, os.WriteFile(filepath.Join(standby, "standby.signal"), nil, 0o600))
 
 	lost := o.work()
 	if o.rng.IntN(2) == 0 {
@@ -120,10 +120,10 @@ func (o *operation) failOver() {
 
 // replacePrimary destroys the primary, and starts a data directory at its address.
 func (o *operation) replacePrimary(dir string) {
-	o.must(o.primary.Close())
-	o.must(os.RemoveAll(o.primary.DataDir()))
+	noError(o.t, o.primary.Close())
+	noError(o.t, os.RemoveAll(o.primary.DataDir()))
 	next, err := openDirectory(o.t, dir, o.primary.Port(), nil)
-	o.must(err)
+	noError(o.t, err)
 	o.primary = next
 }
 
@@ -157,11 +157,11 @@ func (o *operation) restoreInPlace(n *operatedNode, m *recordedMoment, target ..
 // correction must mean their moments.
 func (o *operation) jumpPrimaryClock() {
 	o.setPolicy(yearPolicyByTime)
-	o.must(o.primary.ShiftClock(o.t.Context(), o.drawClockOffset()))
+	noError(o.t, o.primary.ShiftClock(o.t.Context(), o.drawClockOffset()))
 	o.work()
 	o.awaitClockWarning("primary")
 	o.collect()
-	o.must(o.primary.ShiftClock(o.t.Context(), 0))
+	noError(o.t, o.primary.ShiftClock(o.t.Context(), 0))
 	m := o.work()
 	o.checkClone(o.anyNode(), m, "--time", m.time)
 }

@@ -62,7 +62,7 @@ func (o *operation) checkLatest(n *operatedNode) {
 	ctx, cancel := context.WithTimeout(o.t.Context(), patience)
 	defer cancel()
 	var latest struct{ LSN pg.LSN }
-	o.must(n.JSON(ctx, &latest, "lsn"))
+	noError(o.t, n.JSON(ctx, &latest, "lsn"))
 	if newest := o.moments[len(o.moments)-1]; latest.LSN < newest.lsn {
 		o.t.Fatalf("the latest state is %s, which precedes %s", latest.LSN, newest)
 	}
@@ -133,7 +133,7 @@ func (o *operation) loseNodesPrimaryAndSegment() {
 		}
 	}
 	lost, err := wal.ParseSegmentName(segment, yearSegment)
-	o.must(err)
+	noError(o.t, err)
 	o.lostSegments = append(o.lostSegments, lost)
 	o.moments = o.moments[:slices.Index(o.moments, intact)+1]
 
@@ -146,7 +146,7 @@ func (o *operation) loseNodesPrimaryAndSegment() {
 		return slices.ContainsFunc(faults, func(f fault) bool { return f.Duty == "recover" }), fmt.Sprintf("%+v", faults)
 	})
 	o.restoreInPlace(n, intact, o.targetOf(n, intact)...)
-	o.must(os.Rename(filepath.Join(n.Data(), "recovery-losses.json"), filepath.Join(n.Data(), "recovery-losses.accepted")))
+	noError(o.t, os.Rename(filepath.Join(n.Data(), "recovery-losses.json"), filepath.Join(n.Data(), "recovery-losses.accepted")))
 	eventually(o.t, "the node deletes the damaged segment by itself", func() (bool, string) {
 		left := slices.DeleteFunc(o.objects("wal"), func(key string) bool { return !strings.Contains(key, segment) })
 		return len(left) == 0, fmt.Sprint(left)
@@ -174,7 +174,7 @@ func (o *operation) strikeDisaster() *recordedMoment {
 	last := o.observe()
 	o.awaitArchive()
 	o.destroy(o.nodes...)
-	o.must(o.primary.Close())
+	noError(o.t, o.primary.Close())
 	o.bucket.SetQuirk(nil)
 	return last
 }

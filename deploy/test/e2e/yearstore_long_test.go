@@ -144,7 +144,7 @@ func (o *operation) awaitClockWarning(subject string) {
 	eventually(o.t, "doctor warns of the clock of the "+subject, func() (bool, string) {
 		r := n.Run(o.t.Context(), "doctor", "-o", "json", "--clones", o.clones.Dir)
 		var report struct{ Warnings []fault }
-		o.must(json.Unmarshal([]byte(r.Stdout), &report))
+		noError(o.t, json.Unmarshal([]byte(r.Stdout), &report))
 		warned := slices.ContainsFunc(report.Warnings, func(f fault) bool {
 			text := f.Fault + ": " + f.Cause
 			return strings.Contains(text, "clock") && strings.Contains(text, subject)
