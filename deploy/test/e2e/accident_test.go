@@ -127,9 +127,7 @@ func (r *accidentRound) position() pg.LSN {
 	if r.node.SourceName() == "" {
 		return caughtUp(r.T, r.node, r.primary)
 	}
-	end, err := r.primary.CurrentLSN(r.Context()) // a branch has no status to wait for
-	noError(r.T, err)
-	return parseLSN(r.T, end)
+	return position(r.T, r.primary) // a branch has no status to wait for
 }
 
 func (r *accidentRound) exec(label, sql string, conns ...*pgconn.PgConn) {

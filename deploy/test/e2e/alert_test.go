@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"everpage/deploy/test/nodetest"
-	"everpage/deploy/test/pgtest"
 )
 
 // The counter of the alert leaves out a nightly job from its second night on, but no accident beside it. That also holds
@@ -19,10 +18,7 @@ func TestAlertLeavesOutRoutine_Slow(t *testing.T) {
 	s := newPrimary(t, map[string]string{"autovacuum": "off"})
 	s.MustSQL(t, "postgres", "create table scores as select generate_series(1, 2000) n", "create table orders as table scores", "create table staging ()")
 	noError(t, s.ShiftClock(t.Context(), -30*time.Hour))
-	port, err := pgtest.HoldPort("127.0.0.1")
-	noError(t, err)
-	defer port.Release()
-	address := fmt.Sprint("127.0.0.1:", port.Number)
+	address := fmt.Sprint("127.0.0.1:", freePort(t))
 	const fast = "EVERPAGE_TEST_SPEEDUP=100"
 	n := nodetest.New(t, nodetest.Config{Binary: everpage, Data: filepath.Join(t.TempDir(), "node"), Args: []string{"--http", address}, Env: []string{fast}})
 	attach(t, n, s)

@@ -117,11 +117,7 @@ func TestRecoverFromTheStoreAlone_Slow(t *testing.T) {
 	b.node.Must(t, "verify")
 
 	pgbench(t, s, "-c", "4", "-t", "200") // beyond the layers: this comes back from WAL
-	last := caughtUp(t, b.node, s)
-	eventually(t, "the WAL is archived", func() (bool, string) {
-		l := backupList(t, b.node)
-		return l.Archive.End >= last, fmt.Sprintf("%+v", l)
-	})
+	last := archivedAll(t, b.node, s)
 	sum, _, err := b.node.Digest(t.Context(), last)
 	noError(t, err)
 	want[last] = sum

@@ -152,12 +152,6 @@ func (f *backupFixture) value(query string) string {
 	return f.primary.MustSQL(f, "postgres", query)[0][0]
 }
 
-func (f *backupFixture) lsn() pg.LSN {
-	text, err := f.primary.CurrentLSN(f.Context())
-	noError(f.T, err)
-	return parseLSN(f.T, text)
-}
-
 func (f *backupFixture) addTablespace(name, table string) {
 	if f.tablespaces {
 		f.primary.MustSQL(f, "bench", fmt.Sprintf("create tablespace %s location '%s'", name, f.path("spaces/"+name)),
@@ -172,7 +166,7 @@ const logSequences = "select setval(format('%I.%I', schemaname, sequencename), l
 func (f *backupFixture) workBeforeBackup() {
 	f.work(8)
 	f.both(logSequences)
-	f.backupStart = f.lsn()
+	f.backupStart = position(f.T, f.primary)
 }
 
 // underLoad calls fn while a client commits transactions that keep pgbench's invariant.
@@ -198,7 +192,7 @@ update pgbench_tellers set tbalance = tbalance + 1; update pgbench_branches set 
 
 // switchWAL ends the current segment, waits until it is archived, and returns its name.
 func (f *backupFixture) switchWAL() string {
-	f.archived = f.lsn()
+	f.archived = position(f.T, f.primary)
 	name := f.value("select pg_walfile_name(pg_switch_wal() - 1)")
 	eventually(f.T, name+" archived", func() (bool, string) {
 		last := f.value("select last_archived_wal from pg_stat_archiver")
@@ -213,10 +207,7 @@ func (f *backupFixture) makeHistory() {
 	f.noDeletes = f.kind == "job" // they would look like the job's
 	f.workBeforeBackup()
 	if f.fromStandby || f.failover {
-		var err error
-		f.standby, err = f.primary.Standby(f.Context(), "standby", pgtest.Config{Release: f.config.Release})
-		noError(f.T, err)
-		pgtest.CloseWith(f, f.standby)
+		f.standby = newStandby(f.T, f.primary, "standby", pgtest.Config{Release: f.config.Release})
 	}
 	f.underLoad(func() {
 		f.tool.backUp(f)
@@ -226,7 +217,7 @@ func (f *backupFixture) makeHistory() {
 		f.switchWAL()
 		f.work(4) // only the new timeline's first segment will have this
 		f.both(logSequences)
-		noError(f.T, f.standby.WaitReplayed(f.Context(), f.lsn().String()))
+		noError(f.T, f.standby.WaitReplayed(f.Context(), position(f.T, f.primary).String()))
 		noError(f.T, f.primary.Stop(f.Context(), pgtest.Immediate))
 		f.primary = f.standby
 		f.value("select pg_promote()")
@@ -237,7 +228,7 @@ func (f *backupFixture) makeHistory() {
 	f.primary.MustSQL(f, "postgres", "alter system set wal_keep_size = 0", "select pg_reload_conf()")
 	f.underLoad(func() {
 		f.addTablespace("late", "pgbench_history")
-		f.from = f.lsn()
+		f.from = position(f.T, f.primary)
 		accidentKinds[f.kind](f.accidentRound)
 		segment := f.switchWAL()
 		f.work(12)
@@ -253,16 +244,12 @@ func (f *backupFixture) makeHistory() {
 // fingerprint describes every file of the repository and of the primary's tablespaces.
 func (f *backupFixture) fingerprint() []string {
 	f.mustShell(fmt.Sprintf(`find %[1]s/repo %[1]s/spaces -printf '%%p %%M %%u %%l\n' -type f -printf '%%p %%T@\n' -exec sha256sum {} + >%[1]s/files`, f.home))
-	text, err := os.ReadFile(f.path("files"))
-	noError(f.T, err)
-	return strings.Split(string(text), "\n")
+	return strings.Split(textOfFile(f.T, f.path("files")), "\n")
 }
 
 // logged counts a text in the primary's log.
 func (f *backupFixture) logged(text string) int {
-	log, err := os.ReadFile(f.primary.LogFile())
-	noError(f.T, err)
-	return strings.Count(string(log), text)
+	return strings.Count(textOfFile(f.T, f.primary.LogFile()), text)
 }
 
 func (f *backupFixture) importBackup() {

@@ -61,9 +61,7 @@ func TestBackupNowAndVerifyCoverAllSources(t *testing.T) {
 	if b := backupList(t, billing); b.Branches[0].Newest < end || b.Archive.End < end {
 		t.Errorf("the backup of billing does not reach %s: %+v, archive %+v", end, b, b.Archive)
 	}
-	if out := n.Must(t, "verify"); !strings.Contains(out, "source default\n") || !strings.Contains(out, "source billing\n") {
-		t.Errorf("verify does not name both sources:\n%s", out)
-	}
+	wantText(t, n.Must(t, "verify"), "source default\n", "source billing\n")
 
 	// A file in place of a directory loses the layers, and makes uploads fail.
 	breakLayers := func(pattern string) {

@@ -28,9 +28,7 @@ type backupTool interface {
 // guide returns the line of the guide that contains a text, with example values replaced.
 func (f *backupFixture) guide(text string, replacements ...string) string {
 	for path, heading := range map[string]string{"docs/backup.md": "## Import an existing backup", "docs/reference/store.md": "## Imports"} {
-		page, err := os.ReadFile("../../../" + path)
-		noError(f.T, err)
-		_, section, _ := strings.Cut(string(page), heading)
+		_, section, _ := strings.Cut(textOfFile(f.T, "../../../"+path), heading)
 		for line := range strings.Lines(section) {
 			if command, ok := strings.CutPrefix(line, "node1# "); ok && strings.Contains(command, text) {
 				return strings.NewReplacer(replacements...).Replace(strings.TrimSpace(command))

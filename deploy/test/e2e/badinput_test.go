@@ -109,9 +109,7 @@ func TestServersThatCannotBeAttached(t *testing.T) {
 	noError(t, closed.Stop(t.Context(), pgtest.Fast))
 	refused(t, n, 5, []string{"unreachable", "listen_addresses"}, "attach", closed.URI("postgres"))
 
-	standby, err := s.Standby(t.Context(), "standby", pgtest.Config{Dir: filepath.Join(t.TempDir(), "standby")})
-	noError(t, err)
-	pgtest.CloseWith(t, standby)
+	standby := newStandby(t, s, "standby", pgtest.Config{Dir: filepath.Join(t.TempDir(), "standby")})
 	refused(t, n, 1, []string{"standby", "specify the primary"}, "attach", standby.URI("postgres"))
 
 	minimal := newPrimary(t, map[string]string{"wal_level": "minimal", "max_wal_senders": "0"})
@@ -159,9 +157,7 @@ func TestAnotherServerOnTheAddress_Slow(t *testing.T) {
 	stop(s)
 
 	// The primary rolled back to the copy, then gone on from there.
-	old, err := pgtest.Open(t.Context(), copied, pgtest.Config{Port: s.Port(), Settings: map[string]string{"autovacuum": "off"}})
-	noError(t, err)
-	pgtest.CloseWith(t, old)
+	old := openServer(t, copied, pgtest.Config{Port: s.Port(), Settings: map[string]string{"autovacuum": "off"}})
 	waitState(t, n, "stopped", "server's WAL ends before the WAL already received")
 	n.Must(t, "page", "get", rel, "0", "--lsn", at.String())
 	old.MustSQL(t, "postgres", "create table other as select generate_series(1, 30000) i")

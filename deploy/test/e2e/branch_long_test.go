@@ -55,8 +55,7 @@ func TestBranchesOfAllMajors(t *testing.T) {
 			n, s := newNode(t), pgtest.New(t, pgtest.Config{Major: major, Settings: primarySettings()})
 			s.MustSQL(t, "postgres", "create extension amcheck")
 			attach(t, n, s)
-			bin, err := pgtest.Fetch(t.Context(), major)
-			noError(t, err)
+			bin := binOf(t, major)
 			d := newEndpoint(t, n, "--branch-idle", "1s", "--pg-bin", bin)
 			must := func(_ string, err error) {
 				t.Helper()
@@ -184,10 +183,7 @@ func TestBranchesFollowTheirSource(t *testing.T) {
 	for i, n := range nodes[:3] {
 		name := fmt.Sprint("node", i+1)
 		last.Must(t, "node", "drain", name)
-		eventually(t, name+" is removed", func() (bool, string) {
-			r := last.Run(t.Context(), "node", "remove", name)
-			return r.Code == 0, r.Stderr
-		})
+		eventually(t, name+" is removed", succeeds(t, last, "node", "remove", name))
 		n.Kill9()
 		check("without " + name)
 	}
@@ -250,19 +246,13 @@ func TestBranchesOutliveTheirAcceptors(t *testing.T) {
 
 			first := int(branchList(t, nodes[0])["dev"].Number) // the acceptors are consecutive hosts, from this one on
 			survivor := nodes[(first+c.lost)%c.nodes]
-			eventually(t, "a surviving acceptor has the commit", func() (bool, string) {
-				r := survivor.Source("dev").Run(t.Context(), "lsn", "--name", "deleted")
-				return r.Code == 0, r.Stderr
-			})
+			eventually(t, "a surviving acceptor has the commit", succeeds(t, survivor.Source("dev"), "lsn", "--name", "deleted"))
 			for i := range c.lost {
 				nodes[(first+i)%c.nodes].Kill9()
 			}
 			d.stop(syscall.SIGKILL)
 			for i := range c.lost {
-				eventually(t, "an acceptor is removed", func() (bool, string) {
-					r := survivor.Run(t.Context(), "node", "remove", fmt.Sprint("node", (first+i)%c.nodes+1), "--force")
-					return r.Code == 0, r.Stderr
-				})
+				eventually(t, "an acceptor is removed", succeeds(t, survivor, "node", "remove", fmt.Sprint("node", (first+i)%c.nodes+1), "--force"))
 			}
 			d.start()
 			eventually(t, "the branch takes a commit again", func() (bool, string) {

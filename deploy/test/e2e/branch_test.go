@@ -199,12 +199,8 @@ func TestBranchLifecycle(t *testing.T) {
 		want(t, dev+"@past", countOrders, "900")
 		want(t, dev+"@now", countOrders, "700")
 		queryFails(t, dev+"@before_accident", "select", "before")
-		if out := of.Must(t, "changes", "--xid", accident, "--clones", d.home.Dir); !strings.Contains(out, "id=701") {
-			t.Errorf("changes:\n%s", out)
-		}
-		if out := of.Must(t, "du"); !strings.Contains(out, "notes") {
-			t.Errorf("du:\n%s", out)
-		}
+		wantText(t, of.Must(t, "changes", "--xid", accident, "--clones", d.home.Dir), "id=701")
+		wantText(t, of.Must(t, "du"), "notes")
 		of.Must(t, "info")
 		refused(t, of, 2, []string{"is a branch"}, "status")
 		dir := filepath.Join(d.home.Dir, ".restored")
@@ -427,10 +423,7 @@ func TestBranchAfterCollectionAndRecovery_Slow(t *testing.T) {
 	mustQuery(t, child, "delete from orders where id > 10")
 
 	d.stop(syscall.SIGTERM)
-	eventually(t, "the backup is complete", func() (bool, string) {
-		r := n.Run(t.Context(), "backup", "now")
-		return r.Code == 0, r.Stderr
-	})
+	eventually(t, "the backup is complete", succeeds(t, n, "backup", "now"))
 	n.Kill9()
 	n = b.recovered(t)
 	d = newEndpoint(t, n)

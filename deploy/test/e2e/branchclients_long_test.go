@@ -15,8 +15,7 @@ import (
 // TestBranchesUnderRealClients gives the printed connection string to the programs in testdata/orm/url.
 func TestBranchesUnderRealClients(t *testing.T) {
 	apps, tools := installORMs(t, "--all")
-	bin, err := pgtest.Fetch(t.Context(), pgtest.DefaultMajor)
-	noError(t, err)
+	bin := binOf(t, pgtest.DefaultMajor)
 	n, s := newNode(t), newPrimary(t)
 	s.MustSQL(t, "postgres", "create role app login", "create database shop owner app")
 	s.MustSQL(t, "shop", "set role app", "create table orders (id int primary key)", "insert into orders select generate_series(1, 100)",

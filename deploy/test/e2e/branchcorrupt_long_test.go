@@ -93,8 +93,5 @@ func TestBranchesWithCorruptCopies(t *testing.T) {
 	finds(nodes[2], `corrupt: branch "dev" on the disk of node new3`)
 	want(t, uri, digest, sum)
 	nodes[2].Must(t, "branch", "rm", "dev")
-	eventually(t, "the corruption has gone with the branch", func() (bool, string) {
-		r := nodes[2].Run(t.Context(), "verify")
-		return r.Code == 0, r.Stdout + r.Stderr
-	})
+	eventually(t, "the corruption has gone with the branch", succeeds(t, nodes[2], "verify"))
 }

@@ -40,25 +40,22 @@ func TestMaskedValuesAreErased_Slow(t *testing.T) { testErasure(t, pgtest.Defaul
 
 func testErasure(t *testing.T, major int) {
 	t.Parallel()
-	schema, err := os.ReadFile("testdata/marked.sql")
-	noError(t, err)
-	script, err := os.ReadFile("../../examples/mask.sql")
-	noError(t, err)
+	schema := textOfFile(t, "testdata/marked.sql")
+	script := textOfFile(t, "../../examples/mask.sql")
 	n, s := newNode(t), pgtest.New(t, pgtest.Config{Major: major, Settings: primarySettings()})
 	attach(t, n, s)
-	mustQuery(t, s.URI("postgres"), string(schema))
+	mustQuery(t, s.URI("postgres"), schema)
 	noError(t, connectTo(t, s.URI("postgres")).Exec(t.Context(), "begin; create table uncommitted as select 'zqmark-orphan' as v").Close())
 	s.MustSQL(t, "postgres", "create table flushed ()")
 	caughtUp(t, n, s)
-	bin, err := pgtest.Fetch(t.Context(), major)
-	noError(t, err)
+	bin := binOf(t, major)
 	d := newEndpoint(t, n, "--pg-bin", bin)
 
 	// The negative control: the script alone removes only the file that it truncates.
 	const everything = `select string_agg(query_to_xml(format('select t::text from %s t', oid::regclass), false, false, '')::text, '') from pg_class
 		where (relkind in ('r', 'm') or relname like 'pg\_stats%' or relname = 'pg_user_mappings') and relispopulated and has_table_privilege(oid, 'select')`
 	control := d.branch(n, "create", "control")
-	mustQuery(t, control, "set search_path = public, private;"+string(script))
+	mustQuery(t, control, "set search_path = public, private;"+script)
 	found := markersInRestore(t, n, "control")
 	for kind := range strings.FieldsSeq("email toast dropped missing object mapping foreign orphan password") {
 		if found[kind] == "" {
@@ -69,7 +66,7 @@ func testErasure(t *testing.T, major int) {
 		t.Error("without erasure, SQL finds no marker")
 	}
 
-	created := n.Run(t.Context(), "branch", "create", "staging", "--endpoint", d.address(), "--init", scriptFile(t, "set search_path = public, private;"+string(script)))
+	created := n.Run(t.Context(), "branch", "create", "staging", "--endpoint", d.address(), "--init", scriptFile(t, "set search_path = public, private;"+script))
 	if created.Code != 0 || !strings.Contains(created.Stderr, "unpopulated: public.of_foreign, public.of_of_foreign") {
 		t.Fatalf("%+v", created)
 	}

@@ -93,10 +93,7 @@ func TestBranchesOutliveTheirRefresh(t *testing.T) {
 	code := mustName(t, n, 1, "public.orders.ship_to", "branch", "reset", "staging", "latest")
 
 	fifth := begin(t.Context(), "600", "--accept", code)
-	eventually(t, "the backup is complete", func() (bool, string) {
-		backup := n.Run(t.Context(), "backup", "now")
-		return backup.Code == 0, backup.Stderr
-	})
+	eventually(t, "the backup is complete", succeeds(t, n, "backup", "now"))
 	for _, node := range nodes {
 		node.Kill9()
 	}
@@ -105,9 +102,7 @@ func TestBranchesOutliveTheirRefresh(t *testing.T) {
 	n = nodetest.New(t, nodetest.Config{Binary: everpage, Data: filepath.Join(t.TempDir(), "node"), Args: append(store, "--recover", "--node", "recovered")})
 	d = newEndpoint(t, n)
 	want(t, d.branch(n, "url", "staging"), summary, "1000 first")
-	if faults := maskingFaults(t, n); !strings.Contains(faults, "ship_to") {
-		t.Errorf("after the recovery, doctor reports %q", faults)
-	}
+	wantText(t, maskingFaults(t, n), "ship_to")
 	code = mustName(t, n, 1, "public.orders.ship_to", "branch", "reset", "staging", "latest")
 	want(t, d.branch(n, "reset", "staging", "latest", "--accept", code), summary, "50 first")
 }

@@ -166,9 +166,7 @@ func TestFindingsOfTheMaskingStopARefresh_Slow(t *testing.T) {
 	refresh := []string{"branch", "reset", "staging", "latest", "--endpoint", d.address()}
 	refused(t, n, 1, []string{"--accept '" + column + "'", "keeps its data"}, refresh...)
 	want(t, staging, copies, "0")
-	if faults := maskingFaults(t, n); !strings.Contains(faults, "unmasked values") {
-		t.Errorf("doctor reports %q", faults)
-	}
+	wantText(t, maskingFaults(t, n), "unmasked values")
 	n.Must(t, append(refresh, "--accept", column)...)
 	n.Must(t, refresh...)
 	want(t, staging, copies, "50")

@@ -125,9 +125,7 @@ func TestBranchesAreResetAndRestored(t *testing.T) {
 		}
 		refused(t, n, 1, []string{"revoked"}, "branch", "url", "closed")
 		refused(t, n, 0, []string{`"feature-old" may still hold`}, "branch", "list")
-		if out := n.Must(t, "branch", "url", "dev", "-o", "json"); !strings.Contains(out, `"keep_large_objects": true`) || !strings.Contains(out, `"erased"`) {
-			t.Errorf("the inherited state: %s", out)
-		}
+		wantText(t, n.Must(t, "branch", "url", "dev", "-o", "json"), `"keep_large_objects": true`, `"erased"`)
 	}
 	collect := func(what string, done func() bool) {
 		t.Helper()
@@ -149,9 +147,7 @@ func TestBranchesAreResetAndRestored(t *testing.T) {
 	collect("the cluster is back", func() bool { return true })
 	d.start()
 	check()
-	if out := n.Run(t.Context(), "doctor").Stdout; !strings.Contains(out, "reset feature-old latest") {
-		t.Errorf("doctor:\n%s", out)
-	}
+	wantText(t, n.Run(t.Context(), "doctor").Stdout, "reset feature-old latest")
 
 	d.stop(syscall.SIGTERM)
 	collect("the backup is complete", func() bool { return true })

@@ -61,9 +61,7 @@ func TestImperfectBuckets_Slow(t *testing.T) {
 	doctorSays(t, n, "not protected from a second writer", false, "--accept-risk", "no-conditional-writes")
 
 	second := s3test.NewFake(t, s3test.HasArchiveRule)
-	if out := copyWithEnv(t, n, env, 0, second.URL("c", "p")); !strings.Contains(out, "DEEP_ARCHIVE") {
-		t.Errorf("the copy does not warn:\n%s", out)
-	}
+	wantText(t, copyWithEnv(t, n, env, 0, second.URL("c", "p")), "DEEP_ARCHIVE")
 	if f := diagnosed(t, n, "object store", "a copy of the object store cannot be relied on"); !strings.Contains(f.Cause, "s3://c/p") {
 		t.Errorf("%+v", f)
 	}
@@ -76,11 +74,10 @@ func TestImperfectBuckets_Slow(t *testing.T) {
 
 // manualPolicies returns the IAM policies of the manual, by the anchors of their sections.
 func manualPolicies(t *testing.T) map[string]string {
-	page, err := os.ReadFile("../../../docs/reference/store.md")
-	noError(t, err)
+	page := textOfFile(t, "../../../docs/reference/store.md")
 	policies := map[string]string{}
 	policy := regexp.MustCompile("(?s)^([^\n]+).*?```json(.*?)```")
-	for section := range strings.SplitSeq(string(page), "\n### ") {
+	for section := range strings.SplitSeq(page, "\n### ") {
 		if m := policy.FindStringSubmatch(section); m != nil {
 			policies[strings.ReplaceAll(strings.ToLower(m[1]), " ", "-")] = m[2]
 		}

@@ -18,12 +18,7 @@ func TestNamesInAnyEncoding_Slow(t *testing.T) {
 	noError(t, s.MakeDir(space))
 	noError(t, os.Symlink("/srv/elsewhere", filepath.Join(s.DataDir(), cafe)))
 	noError(t, os.WriteFile(filepath.Join(s.DataDir(), cafe+".conf"), []byte("work_mem = '7MB'\n"), 0o644))
-	conf, err := os.OpenFile(filepath.Join(s.DataDir(), "postgresql.conf"), os.O_APPEND|os.O_WRONLY, 0)
-	noError(t, err)
-	if _, err := conf.WriteString("\ninclude '" + cafe + ".conf'\n"); err != nil {
-		t.Fatal(err)
-	}
-	conf.Close()
+	appendTo(t, filepath.Join(s.DataDir(), "postgresql.conf"), "\ninclude '"+cafe+".conf'\n")
 	s.MustSQL(t, "postgres", "create database old encoding 'LATIN1' template template0 lc_collate 'C' lc_ctype 'C'")
 	s.MustSQL(t, "old", "create role "+cafe+" superuser replication login", "create tablespace "+cafe+" location '"+space+"'",
 		"create table t tablespace "+cafe+" as select generate_series(1, 500) i")

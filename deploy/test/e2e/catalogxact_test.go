@@ -2,10 +2,8 @@ package e2e
 
 import (
 	"fmt"
-	"strings"
 	"testing"
 
-	"everpage/deploy/test/pgtest"
 	"everpage/deploy/test/workload"
 )
 
@@ -34,8 +32,7 @@ func TestCatalogRowsUpdatedUnderMultixact(t *testing.T) {
 			t.Errorf("rel find %s: got %v, %v; want %s", name, found, err, want)
 		}
 	}
-	bin, err := pgtest.Fetch(t.Context(), s.Major())
-	noError(t, err)
+	bin := binOf(t, s.Major())
 	clones := newCloneHome(t, n).Clones.Dir
 	for table, want := range map[string]string{"a": "[a +1 ~0 -0]", "c": "[alter c]"} {
 		var list struct{ Transactions []rowchangeSummary }
@@ -55,7 +52,5 @@ func TestTableOlderThanPgXact_Slow(t *testing.T) {
 	want(t, s.URI("postgres"), "select min(f) from pg_ls_dir('pg_xact') f", "0001")
 	attach(t, n, s)
 	s.MustSQL(t, "postgres", "create table new ()")
-	if out := n.Must(t, "rel", "find", "old"); !strings.Contains(out, "before the history begins") {
-		t.Errorf("rel find:\n%s", out)
-	}
+	wantText(t, n.Must(t, "rel", "find", "old"), "before the history begins")
 }

@@ -130,14 +130,8 @@ func testChangesList(t *testing.T, s *pgtest.Server) {
 		t.Errorf("with --limit 2, changes lists %q", got)
 	}
 	text := n.Must(t, "changes", "--limit", "50")
-	for _, part := range []string{"postgres.public.orders: 40000 deleted", "orders (retype column n)", `drop table postgres.public."Old orders"`, "candidates"} {
-		if !strings.Contains(text, part) {
-			t.Errorf("the output lacks %q:\n%s", part, text)
-		}
-	}
-	if csv := n.Must(t, "changes", "-o", "csv"); !strings.Contains(csv, ",rows,postgres,public.orders,40000,1000,500\n") {
-		t.Errorf("the CSV is\n%s", csv)
-	}
+	wantText(t, text, "postgres.public.orders: 40000 deleted", "orders (retype column n)", `drop table postgres.public."Old orders"`, "candidates")
+	wantText(t, n.Must(t, "changes", "-o", "csv"), ",rows,postgres,public.orders,40000,1000,500\n")
 	refused(t, n, 2, []string{"--from"}, "changes", "--xid", "1", "--from", "1h")
 	for args, message := range map[string]string{
 		"--from 1h": "require --touching", "--touching t": "require --from", "--from 1h --kind delete": "requires --touching",

@@ -214,9 +214,7 @@ func metrics(t *testing.T, address string) map[string]float64 {
 // peakMemory is the most that a process had in memory, in MiB.
 func peakMemory(t *testing.T, pid int) int {
 	t.Helper()
-	text, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
-	noError(t, err)
-	_, rest, _ := strings.Cut(string(text), "VmHWM:")
+	_, rest, _ := strings.Cut(textOfFile(t, fmt.Sprintf("/proc/%d/status", pid)), "VmHWM:")
 	kb, err := strconv.Atoi(strings.Fields(rest)[0])
 	noError(t, err)
 	return kb >> 10
@@ -227,9 +225,7 @@ func clientsNode(t *testing.T) (n *nodetest.Node, http string, rel pg.RelFork) {
 	t.Helper()
 	s := newPrimary(t)
 	s.MustSQL(t, "postgres", "create table t as select generate_series(1, 1000) i")
-	port, err := pgtest.HoldPort("127.0.0.1")
-	noError(t, err)
-	http = fmt.Sprint("127.0.0.1:", port.Number)
+	http = fmt.Sprint("127.0.0.1:", freePort(t))
 	n = newNode(t, "--http", http)
 	attach(t, n, s)
 	caughtUp(t, n, s)

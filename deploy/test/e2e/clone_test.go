@@ -185,9 +185,7 @@ func TestCloneReachesNobody(t *testing.T) {
 	// The library is loaded, but its worker does not run and can't be started.
 	const startWorker = "select autoprewarm_start_worker()"
 	want(t, c.URI, "select current_setting('shared_preload_libraries') || ' ' || current_setting('max_worker_processes')", "pg_prewarm 0")
-	if _, err := pgtest.Query(t.Context(), c.URI, startWorker); err == nil || !strings.Contains(err.Error(), "could not register") {
-		t.Errorf("a worker in a clone: %v", err)
-	}
+	queryFails(t, c.URI, startWorker, "could not register")
 	// Nor does it go by the order of an index that it may not agree with. Any function may depend on its input's collation.
 	if !slices.Equal(c.Unsorted, []string{"shop: public.by_word", "shop: public.by_length"}) {
 		t.Errorf("indexes that are not used: %q", c.Unsorted)
@@ -337,9 +335,7 @@ func TestAskThePast(t *testing.T) {
 	if out, err := s.Client(ctx, "pg_verifybackup", dir); err != nil {
 		t.Errorf("%s, %v", out, err)
 	}
-	copied, err := pgtest.Open(ctx, dir, pgtest.Config{Dir: t.TempDir()})
-	noError(t, err)
-	pgtest.CloseWith(t, copied)
+	copied := openServer(t, dir, pgtest.Config{Dir: t.TempDir()})
 	if got := copied.MustSQL(t, "shop", "select count(*) from orders")[0][0]; got != "1000" {
 		t.Errorf("the base backup has %s rows, want 1000", got)
 	}
@@ -404,9 +400,7 @@ func TestRescueAndBisect(t *testing.T) {
 		}
 	}
 	refused(t, n, 1, []string{"unlogged"}, "rescue", "--clones", h.Dir, "--table", "cached", "--lsn", before, "--file", "-")
-	if script := n.Must(t, "rescue", "--clones", h.Dir, "--table", "bill", "--lsn", before, "--file", "-"); !strings.Contains(script, `"sales"."bill_rescued"`) {
-		t.Errorf("a table of another schema: %s", script)
-	}
+	wantText(t, n.Must(t, "rescue", "--clones", h.Dir, "--table", "bill", "--lsn", before, "--file", "-"), `"sales"."bill_rescued"`)
 	refused(t, n, 3, []string{"table nothing did not exist"}, "rescue", "--clones", h.Dir, "--database", "shop", "--table", "nothing", "--lsn", before, "--into", s.URI("shop"))
 
 	var found struct {

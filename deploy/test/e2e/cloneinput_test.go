@@ -29,8 +29,7 @@ func TestClonesThatCannotBe_Slow(t *testing.T) {
 	n := newNode(t)
 	s := shopPrimary(t, n)
 	h := newCloneHome(t, n)
-	other, err := pgtest.Fetch(t.Context(), 16)
-	noError(t, err)
+	other := binOf(t, 16)
 	l, err := net.Listen("tcp4", "127.0.0.1:0")
 	noError(t, err)
 	defer l.Close()
@@ -173,9 +172,7 @@ func TestCloneOfAnOrdinaryUser(t *testing.T) {
 	}
 	n := newNode(t)
 	s := shopPrimary(t, n)
-	info, err := os.Stat(s.DataDir())
-	noError(t, err)
-	user := info.Sys().(*syscall.Stat_t) // of the servers: one that is not root
+	user := accountOfServer(t, s) // of the servers: one that is not root
 	dir, err := os.MkdirTemp("/tmp", "evu")
 	noError(t, err)
 	t.Cleanup(func() { _ = os.RemoveAll(dir) })
@@ -185,7 +182,7 @@ func TestCloneOfAnOrdinaryUser(t *testing.T) {
 		cmd.Env = append(os.Environ(), "HOME="+dir, "EVERPAGE_SERVER="+n.Address(), fmt.Sprint("EVERPAGE_ALLOW_NODE_ACCOUNT=", os.Geteuid() != 0))
 		cmd.Dir, cmd.Stderr = dir, os.Stderr
 		if os.Geteuid() == 0 {
-			cmd.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: user.Uid, Gid: user.Gid}}
+			cmd.SysProcAttr = &syscall.SysProcAttr{Credential: user}
 		}
 		return cmd
 	}

@@ -66,10 +66,7 @@ func TestClonesOutliveNodesAndRecoveries_Slow(t *testing.T) {
 
 	// The primary and the object store are saved. A lease like a standby's is younger than the last backup.
 	caughtUp(t, n, s)
-	eventually(t, "a backup is made", func() (bool, string) {
-		r := n.Run(ctx, "backup", "now")
-		return r.Code == 0, r.Stderr
-	})
+	eventually(t, "a backup is made", succeeds(t, n, "backup", "now"))
 	_, err := newClient(t, n).Lease(ctx, pageapi.Lease{Pos: pageapi.Position{LSN: caughtUp(t, n, s)}, Holder: "a standby"}, time.Hour)
 	noError(t, err)
 	twin := filepath.Join(t.TempDir(), "twin")
@@ -85,12 +82,6 @@ func TestClonesOutliveNodesAndRecoveries_Slow(t *testing.T) {
 		noError(t, errors.Join(os.RemoveAll(n.Data()), os.RemoveAll(objects), os.CopyFS(objects, os.DirFS(saved))))
 		n.SetArgs(append([]string{"--recover", "--node", "node2"}, args...)...)
 		noError(t, n.StartAgain(ctx))
-	}
-	fails := func(table int) {
-		t.Helper()
-		if got, err := pgtest.Query(ctx, ahead.URI, sum(table)); err == nil || !strings.Contains(err.Error(), "Input/output error") {
-			t.Errorf("the lost clone answers %q, error: %v", got, err)
-		}
 	}
 	want(t, ahead.URI, "select count(*) from pg_class, t4 where relname = 't2' and i = 1", "1") // fetches the catalogs
 
@@ -109,7 +100,7 @@ func TestClonesOutliveNodesAndRecoveries_Slow(t *testing.T) {
 	noError(t, err)
 	want(t, kept.URI, sum(2), whole)
 	awaitCloneState(t, h, "ahead", clone.Lost, "recovered without the WAL")
-	fails(2)
+	queryFails(t, ahead.URI, sum(2), "Input/output error")
 
 	// The primary brings that WAL.
 	noError(t, s.StartAgain(ctx))
@@ -127,7 +118,7 @@ func TestClonesOutliveNodesAndRecoveries_Slow(t *testing.T) {
 	if end := caughtUp(t, n, other); end < ahead.LSN {
 		t.Fatalf("the other WAL ends at %s, before the clone's %s", end, ahead.LSN)
 	}
-	fails(3)
+	queryFails(t, ahead.URI, sum(3), "Input/output error")
 	awaitCloneState(t, h, "ahead", clone.Lost, "other WAL")
 	want(t, kept.URI, sum(3), whole)
 

@@ -138,9 +138,7 @@ func TestJoinIsRefused(t *testing.T) {
 	t.Parallel()
 	key := strings.Repeat("ab", 16)
 	n := newNode(t, "--gossip-key", key, "--zone", "east")
-	if list := n.Must(t, "node", "list", "-o", "json"); !strings.Contains(list, `"east"`) {
-		t.Errorf("the node is listed without its zone:\n%s", list)
-	}
+	wantText(t, n.Must(t, "node", "list", "-o", "json"), `"east"`)
 	for _, c := range []struct {
 		what, text string
 		args       []string

@@ -62,9 +62,8 @@ func TestEveryCommand(t *testing.T) {
 	u.certificates()
 	u.offline()
 
-	page, err := os.ReadFile("../../../docs/reference/commands.md")
-	noError(t, err)
-	commands := regexp.MustCompile(`(?m)^#+ everpage (.+)$`).FindAllStringSubmatch(string(page), -1)
+	page := textOfFile(t, "../../../docs/reference/commands.md")
+	commands := regexp.MustCompile(`(?m)^#+ everpage (.+)$`).FindAllStringSubmatch(page, -1)
 	for _, m := range commands {
 		if !slices.ContainsFunc(u.ran, func(line string) bool { return strings.HasPrefix(line+" ", m[1]+" ") }) {
 			t.Errorf("everpage %s was not run", m[1])

@@ -2,7 +2,6 @@ package e2e
 
 import (
 	"encoding/json"
-	"everpage/deploy/test/pgtest"
 	"fmt"
 	"net/http"
 	"net/url"
@@ -13,6 +12,8 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+
+	"everpage/deploy/test/pgtest"
 )
 
 // managedMetric matches the series that exist only with "everpage primary".

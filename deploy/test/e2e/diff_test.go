@@ -224,9 +224,7 @@ func TestDiff(t *testing.T) {
 	d.check(t, "parts", "+1 ~2 -101")
 	d.check(t, "parent", "+3 ~2 -2")
 	d.check(t, "tenants", "+1 ~3 -2")
-	if notes := fmt.Sprint(d.run(t, "filled", "+0 ~1 -0").Notes); !strings.Contains(notes, "enum type") || !strings.Contains(notes, "a column was added") {
-		t.Errorf("filled: %s", notes)
-	}
+	wantText(t, fmt.Sprint(d.run(t, "filled", "+0 ~1 -0").Notes), "enum type", "a column was added")
 	d.check(t, "keyless", "+3 ~0 -4")
 	d.check(t, "emptied", "+1 ~1 -498")
 	d.check(t, "swapped", "+0 ~1 -1")

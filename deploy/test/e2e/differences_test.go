@@ -110,10 +110,7 @@ func compareSettings(t *testing.T, source, copied map[string]string, printed str
 
 func openCopy(t *testing.T, major int, dir string) *pgtest.Server {
 	t.Helper()
-	s, err := pgtest.Open(t.Context(), dir, pgtest.Config{Major: major, Dir: dir + ".server"})
-	noError(t, err)
-	pgtest.CloseWith(t, s)
-	return s
+	return openServer(t, dir, pgtest.Config{Major: major, Dir: dir + ".server"})
 }
 
 // printedClone creates a clone, and returns what the command printed and how to connect.
@@ -131,8 +128,7 @@ func printedClone(t *testing.T, n *nodetest.Node, h cloneHome, name string, args
 func checkDifferences(t *testing.T, major int, outside bool) {
 	t.Parallel()
 	s := awkwardPrimary(t, major, outside)
-	bin, err := pgtest.Fetch(t.Context(), major)
-	noError(t, err)
+	bin := binOf(t, major)
 	n := newNode(t)
 	attach(t, n, s)
 	// No commit lies between the change and the restore point, and no checkpoint between the change and the standbys.
@@ -194,8 +190,7 @@ func checkDifferences(t *testing.T, major int, outside bool) {
 	if major <= pgtest.DefaultMajor { // its pg_basebackup takes no newer server
 		t.Run("pg_basebackup", func(t *testing.T) {
 			from := fmt.Sprintf("host=127.0.0.1 port=%d user=postgres password=secret", h.serveSQL(t, n))
-			clients, err := pgtest.Fetch(t.Context(), pgtest.DefaultMajor)
-			noError(t, err)
+			clients := binOf(t, pgtest.DefaultMajor)
 			for _, args := range [][]string{{"-d", from + " options='-c everpage.at=good'"}, {"-d", from, "-R"}} {
 				dir := filepath.Join(t.TempDir(), "copy")
 				printed, err := exec.CommandContext(t.Context(), clients+"/pg_basebackup", append(args, "-D", dir, "--no-sync")...).CombinedOutput()
@@ -230,8 +225,7 @@ func TestCopiesLeaveThePublisherAlone_Slow(t *testing.T) {
 
 func checkPublisherLeftAlone(t *testing.T, major int) {
 	s := pgtest.New(t, pgtest.Config{Major: major, Settings: primarySettings(map[string]string{"wal_level": "logical"})})
-	bin, err := pgtest.Fetch(t.Context(), major)
-	noError(t, err)
+	bin := binOf(t, major)
 	s.MustSQL(t, "postgres", "create database shop", "create publication p for all tables", "select pg_create_logical_replication_slot('s', 'pgoutput')")
 	s.MustSQL(t, "shop", fmt.Sprintf("create subscription s connection '%s' publication p with (create_slot = false, enabled = false)", s.URI("postgres")))
 	n := newNode(t)
@@ -243,9 +237,7 @@ func checkPublisherLeftAlone(t *testing.T, major int) {
 	cloned, cloneURI := printedClone(t, n, newCloneHome(t, n), "a", "--allow-network", "--pg-bin", bin)
 	const slots = "select count(*) from pg_replication_slots where slot_name = 's'"
 	for uri, printed := range map[string]string{c.URI("shop"): restored, cloneURI: cloned} {
-		if _, err := pgtest.Query(t.Context(), uri, "drop subscription s"); err == nil || !strings.Contains(err.Error(), "subscriptions_are_disabled") {
-			t.Errorf("DROP SUBSCRIPTION: %v", err)
-		}
+		queryFails(t, uri, "drop subscription s", "subscriptions_are_disabled")
 		want(t, s.URI("postgres"), slots, "1")
 		if !strings.Contains(printed, "DROP SUBSCRIPTION") {
 			t.Errorf("no word of it in:\n%s", printed)
@@ -296,8 +288,7 @@ func TestCopiesWithoutALocale_Slow(t *testing.T) {
 
 func checkWithoutALocale(t *testing.T, major int) {
 	s := pgtest.New(t, pgtest.Config{Major: major, Settings: primarySettings()})
-	bin, err := pgtest.Fetch(t.Context(), major)
-	noError(t, err)
+	bin := binOf(t, major)
 	s.MustSQL(t, "postgres", "create database archive", "create database shop")
 	for _, database := range []string{"archive", "shop"} {
 		s.MustSQL(t, database, "create table t (name text primary key)", "insert into t values ('a')")
@@ -315,7 +306,5 @@ func checkWithoutALocale(t *testing.T, major int) {
 		}
 	}
 	want(t, uri+"&dbname=shop", "select name from t", "a")
-	if _, err := pgtest.Query(t.Context(), uri+"&dbname=archive", "select 1"); err == nil || !strings.Contains(err.Error(), "locale") {
-		t.Errorf("the database without its locale: %v", err)
-	}
+	queryFails(t, uri+"&dbname=archive", "select 1", "locale")
 }

@@ -115,9 +115,7 @@ func TestStandbysNeedPageImages_Slow(t *testing.T) {
 		t.Fatalf("pg_basebackup: %v: %s\n%s", err, out, c.Log())
 	}
 	trustLoopback(t, dir)
-	standby, err := pgtest.Open(t.Context(), dir, pgtest.Config{Major: pgtest.DefaultMajor, Dir: dir + ".server"})
-	noError(t, err)
-	pgtest.CloseWith(t, standby)
+	openServer(t, dir, pgtest.Config{Major: pgtest.DefaultMajor, Dir: dir + ".server"})
 	fault := diagnosed(t, n, "mounts", "a crash can corrupt a standby")
 	_, cure, _ := strings.Cut(fault.Cure, "on the primary: ")
 	m.must(strings.Split(strings.TrimSuffix(cure, ";"), "; ")...)

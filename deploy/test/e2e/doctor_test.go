@@ -148,11 +148,7 @@ func TestDoctorFindsMissingWAL_Slow(t *testing.T) {
 		s.MustSQL(t, "postgres", "insert into t values (1)", "select pg_switch_wal()")
 	}
 	s.MustSQL(t, "postgres", "insert into t values (2)")
-	end := caughtUp(t, b.node, s)
-	eventually(t, "the WAL is archived", func() (bool, string) {
-		archive := backupList(t, b.node).Archive
-		return archive.End >= end, fmt.Sprintf("%+v", archive)
-	})
+	end := archivedAll(t, b.node, s)
 	b.node.Must(t, "verify")
 	healthy(t, b.node, "while the archive is whole")
 

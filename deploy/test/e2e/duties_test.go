@@ -44,10 +44,7 @@ func TestJoinUnderDiskBudget_Slow(t *testing.T) {
 	second := start(store, "--node", "node2", "--join", first.Address())
 	settled(t, first, map[string]int{"node1": 4, "node2": 4})
 	first.Must(t, "node", "drain", "node1")
-	eventually(t, "node1 is removed", func() (bool, string) {
-		r := second.Run(t.Context(), "node", "remove", "node1")
-		return r.Code == 0, r.Stderr
-	})
+	eventually(t, "node1 is removed", succeeds(t, second, "node", "remove", "node1"))
 	eventually(t, "node2 leads", func() (bool, string) {
 		list := nodeList(t, second)
 		return len(list) == 1 && list[0].Leader, fmt.Sprintf("%+v", list)

@@ -24,15 +24,9 @@ func TestEmulatedNode(t *testing.T) {
 	emulated := nodetest.New(t, config)
 	attach(t, emulated, s)
 
-	sql := func(statements ...string) {
-		t.Helper()
-		if _, err := s.SQL(t.Context(), "postgres", statements...); err != nil {
-			t.Fatal(err)
-		}
-	}
-	sql("create table emulated as select i, 'before' v from generate_series(1, 1000) i")
+	s.MustSQL(t, "postgres", "create table emulated as select i, 'before' v from generate_series(1, 1000) i")
 	before := caughtUp(t, emulated, s)
-	sql("delete from emulated", "vacuum emulated")
+	s.MustSQL(t, "postgres", "delete from emulated", "vacuum emulated")
 	// Not Mixed: it copies databases, whose visibility bits are not in the WAL, and compareStopped cannot excuse that.
 	for _, which := range []workload.Which{workload.Concurrent, workload.Indexes} {
 		if _, err := workload.Run(t.Context(), s, which, workload.Options{Seed: 1}); err != nil {

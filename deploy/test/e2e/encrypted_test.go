@@ -126,9 +126,7 @@ func TestEncryptionSwitchedOn_Slow(t *testing.T) {
 // newestFirst has the key encrypt that was added last.
 func newestFirst(t *testing.T, path string) {
 	t.Helper()
-	b, err := os.ReadFile(path)
-	noError(t, err)
-	lines := strings.SplitAfter(strings.TrimSuffix(string(b), "\n")+"\n", "\n")
+	lines := strings.SplitAfter(strings.TrimSuffix(textOfFile(t, path), "\n")+"\n", "\n")
 	lines = lines[:len(lines)-1]
 	slices.Reverse(lines)
 	noError(t, os.WriteFile(path, []byte(strings.Join(lines, "")), 0o600))

@@ -137,8 +137,7 @@ func newEvictionScene(t *testing.T, binary string, major int) *evictionScene {
 	if major%2 == 0 {
 		config.InitdbArgs = []string{"--data-checksums"}
 	}
-	bin, err := pgtest.Fetch(t.Context(), major)
-	noError(t, err)
+	bin := binOf(t, major)
 	s := &evictionScene{t: t, primary: pgtest.New(t, config), bin: bin}
 	s.primary.MustSQL(t, "postgres", evictionScript(t, "schema")...)
 	n := newNode(t).WithBinary(binary)

@@ -53,10 +53,7 @@ func (x *expiring) sql(statements ...string) [][]string {
 // run repeats a command until it succeeds, because an upload may outlast the short grace period.
 func (x *expiring) run(args ...string) {
 	x.t.Helper()
-	eventually(x.t, fmt.Sprint(args, " succeeds"), func() (bool, string) {
-		r := x.node.Run(x.t.Context(), args...)
-		return r.Code == 0, r.Stderr
-	})
+	eventually(x.t, fmt.Sprint(args, " succeeds"), succeeds(x.t, x.node, args...))
 }
 
 // work changes every page of one table, and replaces the files of another.

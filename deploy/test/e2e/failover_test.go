@@ -34,10 +34,7 @@ func newPair(t *testing.T, major int, settings map[string]string, standby ...map
 
 func (p *pair) addStandby(of *pgtest.Server, settings ...map[string]string) *pgtest.Server {
 	p.t.Helper()
-	standby, err := of.Standby(p.t.Context(), "standby", pgtest.Config{Dir: filepath.Join(p.t.TempDir(), "standby"), Settings: pgtest.Merge(append([]map[string]string{{"wal_retrieve_retry_interval": "100ms"}}, settings...)...)})
-	noError(p.t, err)
-	pgtest.CloseWith(p.t, standby)
-	return standby
+	return newStandby(p.t, of, "standby", pgtest.Config{Dir: filepath.Join(p.t.TempDir(), "standby"), Settings: pgtest.Merge(append([]map[string]string{{"wal_retrieve_retry_interval": "100ms"}}, settings...)...)})
 }
 
 // conninfo names both hosts.
@@ -174,15 +171,11 @@ func TestFailover(t *testing.T) {
 			t.Parallel()
 			random := randtest.New(t)
 			p := newPair(t, major, nil)
-			if _, err := p.primary.Pgbench(t.Context(), "-i", "-q", "-s", "1"); err != nil {
-				t.Fatal(err)
-			}
+			pgbench(t, p.primary, "-i", "-q", "-s", "1")
 			p.primary.MustSQL(t, "postgres", "create table log (i int)")
 			n := newNode(t)
 			n.Must(t, "attach", p.conninfo(), "--wait", "--quiet")
-			if _, err := p.primary.Pgbench(t.Context(), "-n", "-c", "2", "-t", "200"); err != nil {
-				t.Fatal(err)
-			}
+			pgbench(t, p.primary, "-n", "-c", "2", "-t", "200")
 			commit(t, p.primary, 1, 10)
 			rel := p.primary.MustSQL(t, "postgres", "select pg_relation_filepath('log')")[0][0]
 			before := caughtUp(t, n, p.primary)
@@ -197,9 +190,7 @@ func TestFailover(t *testing.T) {
 			p.promote()
 			onBranch(t, n, 2, 2)
 			commit(t, p.primary, 101, 110)
-			if _, err := p.primary.Pgbench(t.Context(), "-n", "-c", "2", "-t", "200"); err != nil {
-				t.Fatal(err)
-			}
+			pgbench(t, p.primary, "-n", "-c", "2", "-t", "200")
 			caughtUp(t, n, p.primary)
 			lostAre(t, n, 1, gone)
 			compareBranch(t, n, 1, first)

@@ -247,9 +247,7 @@ func (s *failoverSite) leaveNodeBehind(int) {
 }
 
 func (s *failoverSite) restartNodes(int) {
-	for _, n := range s.nodes {
-		n.Kill9()
-	}
+	s.killNodes()
 	s.aroundPeriod()
 	for _, n := range s.nodes {
 		noError(s.t, n.StartAgain(s.t.Context()))

@@ -139,11 +139,9 @@ func (l *filesLoad) restoreBackup(holder *primarytest.Agent) *pgtest.Server {
 	dir := filepath.Join(sharedDirectory(l.t), "restored")
 	l.asServer(holder, "cd /; "+l.pgBackRest(dir)+" --archive-mode=off restore")
 	trustLoopback(l.t, dir)
-	restored, err := pgtest.Open(l.t.Context(), dir, pgtest.Config{Major: l.major, Dir: dir + ".server", Settings: map[string]string{
+	restored := openServer(l.t, dir, pgtest.Config{Major: l.major, Dir: dir + ".server", Settings: map[string]string{
 		"max_prepared_transactions": "10", "max_logical_replication_workers": "0", "shared_buffers": "16MB", "wal_level": "logical",
 	}})
-	noError(l.t, err)
-	pgtest.CloseWith(l.t, restored)
 	noError(l.t, restored.WaitTrue(l.t.Context(), "select not pg_is_in_recovery()"))
 	return restored
 }

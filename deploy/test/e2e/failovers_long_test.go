@@ -195,10 +195,7 @@ func (s *failoverSite) run(schedule []failoverFault) {
 	s.checkIndexes()
 	s.node().Must(s.t, "backup", "now")
 	s.node().Must(s.t, "verify")
-	eventually(s.t, "doctor finds no fault", func() (bool, string) {
-		result := s.node().Run(s.t.Context(), "doctor")
-		return result.Code == 0, result.Stdout + result.Stderr
-	})
+	eventually(s.t, "doctor finds no fault", succeeds(s.t, s.node(), "doctor"))
 }
 
 // holder returns the index of that agent.
@@ -232,8 +229,7 @@ func (s *failoverSite) awaitWell() {
 }
 
 func (s *failoverSite) checkIndexes() {
-	bin, err := pgtest.Fetch(s.t.Context(), int(pgtest.DefaultMajor))
-	noError(s.t, err)
+	bin := binOf(s.t, pgtest.DefaultMajor)
 	url := strings.ReplaceAll(s.url(), "+", "%20")
 	out, err := exec.CommandContext(withPatience(s.t), filepath.Join(bin, "pg_amcheck"), "--install-missing", "--heapallindexed", url).CombinedOutput()
 	if err != nil || len(out) > 0 {

@@ -37,10 +37,7 @@ func TestSalvageOfFlippedBits(t *testing.T) {
 	})
 	t.Run("encrypted", func(t *testing.T) {
 		t.Parallel()
-		keys := filepath.Join(t.TempDir(), "keys")
-		if out, err := exec.Command(everpage, "store", "new-key", keys).CombinedOutput(); err != nil {
-			t.Fatalf("%v: %s", err, out)
-		}
+		keys := newKeyFile(t, everpage)
 		newFlipStore(t, "--store-key-file", keys).run()
 	})
 }

@@ -26,18 +26,12 @@ func TestAttachStreamsAndServes(t *testing.T) {
 	noError(t, s.MakeDir(space))
 	s.MustSQL(t, "postgres", "create tablespace apart location '"+space+"'",
 		"create table far (id int primary key, v text) tablespace apart", "insert into far select i, 'before' from generate_series(1, 20) i")
-	if _, err := s.Pgbench(t.Context(), "-i", "-q", "-s", "1"); err != nil {
-		t.Fatal(err)
-	}
-	load := startLoad(t, s)
+	pgbench(t, s, "-i", "-q", "-s", "1")
+	stopLoad := startLoad(t, s)
 	n := newNode(t)
 
 	dry := n.Must(t, "attach", s.URI("postgres"), "--dry-run")
-	for _, text := range []string{"wal_level", "pg_hba.conf line for replication", "max_wal_senders", "disk"} {
-		if !strings.Contains(dry, text) {
-			t.Errorf("attach --dry-run doesn't speak of %q:\n%s", text, dry)
-		}
-	}
+	wantText(t, dry, "wal_level", "pg_hba.conf line for replication", "max_wal_senders", "disk")
 	if rows := s.MustSQL(t, "postgres", "select slot_name from pg_replication_slots"); len(rows) != 0 {
 		t.Errorf("attach --dry-run made slot %v", rows)
 	}
@@ -60,7 +54,7 @@ func TestAttachStreamsAndServes(t *testing.T) {
 	before := caughtUp(t, n, s)
 	s.MustSQL(t, "postgres", "update far set v = 'after'")
 	after := caughtUp(t, n, s)
-	load.stop()
+	stopLoad()
 	rel := s.MustSQL(t, "postgres", "select pg_relation_filepath('far')")[0][0]
 	if !strings.HasPrefix(rel, "pg_tblspc/") {
 		t.Fatalf("far lies in %s", rel)
@@ -81,35 +75,18 @@ func TestAttachStreamsAndServes(t *testing.T) {
 	compareStopped(t, n, s)
 }
 
-// load is pgbench running beside a test. Nothing but the number of its transactions matters to those who start it.
-type load struct {
-	t      *testing.T
-	cancel context.CancelFunc
-	done   chan struct{}
-}
-
 // startLoad runs pgbench until stop, again and again where the server goes away.
-func startLoad(t *testing.T, s *pgtest.Server, args ...string) *load {
-	ctx, cancel := context.WithCancel(t.Context())
-	l := &load{t, cancel, make(chan struct{})}
-	go func() {
-		defer close(l.done)
+func startLoad(t *testing.T, s *pgtest.Server) (stop func()) {
+	return inBackground(t, func(ctx context.Context) {
 		for ctx.Err() == nil {
 			// An error is what a killed server or stop makes of pgbench.
-			_, _ = s.Pgbench(ctx, append([]string{"-n", "-c", "2", "-T", "60", "-R", "150"}, args...)...)
+			_, _ = s.Pgbench(ctx, "-n", "-c", "2", "-T", "60", "-R", "150")
 			select {
 			case <-ctx.Done():
 			case <-time.After(50 * time.Millisecond):
 			}
 		}
-	}()
-	t.Cleanup(l.stop)
-	return l
-}
-
-func (l *load) stop() {
-	l.cancel()
-	<-l.done
+	})
 }
 
 // TestSynchronousCommit: commits wait for the node's own fsync, and what connections of the base backup do counts for nothing.
@@ -233,9 +210,7 @@ func TestDetach(t *testing.T) {
 
 	attach(t, n, s)
 	at := caughtUp(t, n, s)
-	if out := n.Must(t, "detach"); !strings.Contains(out, "dropped slot "+slotName) {
-		t.Errorf("detach printed %q", out)
-	}
+	wantText(t, n.Must(t, "detach"), "dropped slot "+slotName)
 	if got := slots(); got != "[]" {
 		t.Errorf("after detach there are slots %s", got)
 	}

@@ -98,10 +98,7 @@ func corruptValue(t *testing.T, dir string, value []byte) {
 func TestRestoreFromStore_Slow(t *testing.T) {
 	t.Parallel()
 	bucket := s3test.NewFake(t, nil)
-	keys := filepath.Join(t.TempDir(), "keys")
-	if out, err := exec.CommandContext(t.Context(), everpage, "store", "new-key", keys).CombinedOutput(); err != nil {
-		t.Fatalf("%v: %s", err, out)
-	}
+	keys := newKeyFile(t, everpage)
 	env := append(bucket.Env(), "EVERPAGE_STORE_KEY_FILE="+keys)
 	n := nodetest.New(t, nodetest.Config{Binary: everpage, Data: filepath.Join(t.TempDir(), "node"), Env: env,
 		Args: []string{"--store", bucket.URL("b", "p"), "--shards", "2", "--archive-every", "200ms"}})
@@ -210,9 +207,7 @@ func TestRestoreFromDamagedStore_Slow(t *testing.T) {
 	}
 
 	r := storeReader{t: t, url: "file://" + older}
-	if out := r.restores("a b c", "--time", afterC); !strings.Contains(out, "timeline 3") {
-		t.Errorf("the copy's timeline does not follow those of the archive:\n%s", out)
-	}
+	wantText(t, r.restores("a b c", "--time", afterC), "timeline 3") // it follows those of the archive
 	removeFiles(t, segment(abandoned)...)
 	r.refuses(1, "is missing", "--time", afterC)
 	r.refuses(1, "is missing", "--branch", "1")

@@ -145,12 +145,9 @@ func TestMemberStartsOnAFullDisk_Slow(t *testing.T) {
 }
 
 // awaitWritable waits until a node has reopened its page store, and streams.
-func awaitWritable(t *testing.T, n *nodetest.Node) (f nodetest.Follow) {
+func awaitWritable(t *testing.T, n *nodetest.Node) nodetest.Follow {
 	t.Helper()
-	eventually(t, "the node writes to its page store again", func() (bool, string) {
-		var err error
-		f, err = n.Status(t.Context())
-		return err == nil && f.State == "streaming" && len(f.Warnings) == 0, fmt.Sprint(f, err)
+	return waitFollow(t, n, "the node writes to its page store again", func(f nodetest.Follow) bool {
+		return f.State == "streaming" && len(f.Warnings) == 0
 	})
-	return f
 }

@@ -303,9 +303,7 @@ func TestFailoverIsMonitored_Slow(t *testing.T) {
 	m.awaitHolder(first.Agent)
 	metrics := awaitMetric(unplanned)
 	metrics += ask(t, first.http, "/metrics", http.StatusOK, "")
-	rules, err := os.ReadFile("../../prometheus/alerts.yml")
-	noError(t, err)
-	for _, name := range managedMetric.FindAllString(string(rules), -1) {
+	for _, name := range managedMetric.FindAllString(textOfFile(t, "../../prometheus/alerts.yml"), -1) {
 		if !regexp.MustCompile(`(?m)^` + name + `[ {]`).MatchString(metrics) {
 			t.Errorf("%s is not in\n%s", name, metrics)
 		}

@@ -8,6 +8,7 @@ import (
 	"flag"
 	"fmt"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"runtime"
 	"strconv"
@@ -126,6 +127,48 @@ func primarySettings(settings ...map[string]string) map[string]string {
 	return pgtest.Merge(append([]map[string]string{base}, settings...)...)
 }
 
+// binOf returns the directory of a major's programs.
+func binOf(t *testing.T, major int) string {
+	t.Helper()
+	bin, err := pgtest.Fetch(t.Context(), major)
+	noError(t, err)
+	return bin
+}
+
+// stockProgram returns the path of a program of the default major.
+func stockProgram(t *testing.T, name string) string {
+	t.Helper()
+	return filepath.Join(binOf(t, pgtest.DefaultMajor), name)
+}
+
+// openServer starts a server on an existing data directory, and ends it with the test.
+func openServer(t *testing.T, dir string, config pgtest.Config) *pgtest.Server {
+	t.Helper()
+	s, err := pgtest.Open(t.Context(), dir, config)
+	noError(t, err)
+	pgtest.CloseWith(t, s)
+	return s
+}
+
+// newStandby starts a standby of a server, and ends it with the test.
+func newStandby(t *testing.T, of *pgtest.Server, name string, config pgtest.Config) *pgtest.Server {
+	t.Helper()
+	standby, err := of.Standby(t.Context(), name, config)
+	noError(t, err)
+	pgtest.CloseWith(t, standby)
+	return standby
+}
+
+// newKeyFile has a binary make a file with a key for the object store, and returns its path.
+func newKeyFile(t *testing.T, binary string) string {
+	t.Helper()
+	path := filepath.Join(t.TempDir(), "keys")
+	if out, err := exec.CommandContext(t.Context(), binary, "store", "new-key", path).CombinedOutput(); err != nil {
+		t.Fatalf("store new-key: %v: %s", err, out)
+	}
+	return path
+}
+
 // attach follows a server and returns when every LSN from here on can be read.
 func attach(t *testing.T, n *nodetest.Node, s *pgtest.Server) {
 	t.Helper()
@@ -153,6 +196,14 @@ func eventually(t *testing.T, what string, ok func() (done bool, state string)) 
 	}
 }
 
+// succeeds returns a condition for eventually: a command exits with 0.
+func succeeds(t *testing.T, n *nodetest.Node, args ...string) func() (bool, string) {
+	return func() (bool, string) {
+		r := n.Run(t.Context(), args...)
+		return r.Code == 0, r.Stdout + r.Stderr
+	}
+}
+
 // waitFollow waits until status shows what ok looks for.
 func waitFollow(t *testing.T, n *nodetest.Node, what string, ok func(nodetest.Follow) bool) nodetest.Follow {
 	t.Helper()
@@ -176,11 +227,17 @@ func waitState(t *testing.T, n *nodetest.Node, state, text string) nodetest.Foll
 // caughtUp waits until the node can answer at the end of the server's WAL, and returns that LSN.
 func caughtUp(t *testing.T, n *nodetest.Node, s *pgtest.Server) pg.LSN {
 	t.Helper()
-	text, err := s.CurrentLSN(t.Context())
-	noError(t, err)
-	at := parseLSN(t, text)
+	at := position(t, s)
 	waitReadable(t, n, at)
 	return at
+}
+
+// position returns the end of a server's WAL.
+func position(t *testing.T, s *pgtest.Server) pg.LSN {
+	t.Helper()
+	text, err := s.CurrentLSN(t.Context())
+	noError(t, err)
+	return parseLSN(t, text)
 }
 
 // waitReadable waits until an LSN can be read.
@@ -257,4 +314,17 @@ func textOfFile(t *testing.T, path string) string {
 	content, err := os.ReadFile(path)
 	noError(t, err)
 	return string(content)
+}
+
+// inBackground runs work until the result is called, or the test ends.
+func inBackground(t *testing.T, work func(context.Context)) (stop func()) {
+	ctx, cancel := context.WithCancel(t.Context())
+	var running sync.WaitGroup
+	running.Go(func() { work(ctx) })
+	stop = func() {
+		cancel()
+		running.Wait()
+	}
+	t.Cleanup(stop)
+	return stop
 }

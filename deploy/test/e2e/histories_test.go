@@ -3,7 +3,6 @@ package e2e
 import (
 	"fmt"
 	"path/filepath"
-	"strings"
 	"testing"
 
 	"everpage/deploy/test/pgtest"
@@ -41,9 +40,7 @@ func TestTwoMajorsSideBySide_Slow(t *testing.T) {
 	n.Must(t, "check", "--quiet")
 
 	// What only one history has is found there.
-	if out := n.Must(t, "restore", filepath.Join(t.TempDir(), "old"), "--name", "of 17"); !strings.Contains(out, "restored PostgreSQL 17") || !strings.Contains(out, "on lineage 1") {
-		t.Errorf("restore of the old history: %s", out)
-	}
+	wantText(t, n.Must(t, "restore", filepath.Join(t.TempDir(), "old"), "--name", "of 17"), "restored PostgreSQL 17", "on lineage 1")
 
 	n.Must(t, "backup", "now")
 	n.Kill9()
@@ -55,12 +52,8 @@ func TestTwoMajorsSideBySide_Slow(t *testing.T) {
 	// Nobody deletes a history without saying so, and a deletion can be taken back.
 	refused(t, again, 2, []string{"--yes"}, "history", "drop", "1")
 	refused(t, again, 1, []string{"everpage detach"}, "history", "drop", "2", "--yes")
-	if out := again.Must(t, "history", "drop", "1", "--yes"); !strings.Contains(out, "PostgreSQL 17") || !strings.Contains(out, "undrop 1") {
-		t.Errorf("history drop: %s", out)
-	}
-	if out := again.Must(t, "history", "list"); !strings.Contains(out, "deleted; data is removed in") {
-		t.Errorf("history list: %s", out)
-	}
+	wantText(t, again.Must(t, "history", "drop", "1", "--yes"), "PostgreSQL 17", "undrop 1")
+	wantText(t, again.Must(t, "history", "list"), "deleted; data is removed in")
 	again.Must(t, "history", "undrop", "1")
 	compareBranch(t, again, 1, servers[0])
 }

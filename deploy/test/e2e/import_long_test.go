@@ -91,9 +91,7 @@ func TestImportChoosesAndConfinesPgBackRest(t *testing.T) {
 	const listing = "find . -printf '%p %T@\n'"
 	before := shell(listing)
 	a.imports(n, 1, "hole", beforeHole, args...)
-	if text := a.imports(n, 1, "hole", beforeHole, args...); !strings.Contains(text, "of repository 2") {
-		t.Errorf("the import did not resume from the newest backup in the history:\n%s", text)
-	}
+	wantText(t, a.imports(n, 1, "hole", beforeHole, args...), "of repository 2") // it resumes from the newest backup in the history
 	if shell(listing) != before {
 		t.Error("pgBackRest wrote outside the work directory")
 	}

@@ -14,10 +14,7 @@ func inPlace(t *testing.T, s *pgtest.Server, dir string) *pgtest.Server {
 	t.Helper()
 	port := s.Port()
 	noError(t, s.Close())
-	next, err := pgtest.Open(t.Context(), dir, pgtest.Config{Dir: dir + ".server", Port: port, Settings: primarySettings()})
-	noError(t, err)
-	pgtest.CloseWith(t, next)
-	return next
+	return openServer(t, dir, pgtest.Config{Dir: dir + ".server", Port: port, Settings: primarySettings()})
 }
 
 // The primary is replaced by what was restored from before an accident, and then, since that was too early, by a later state of the history that it had left. Each is

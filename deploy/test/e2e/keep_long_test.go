@@ -48,9 +48,7 @@ func keptPointsOnThreeNodes(t *testing.T, args []string) {
 
 	// The primary goes back to a point below the horizon, which starts a new history.
 	dir := filepath.Join(t.TempDir(), "in-place")
-	if out := n.Must(t, "restore", dir, "--name", "audit", "--in-place"); !strings.Contains(out, "--new-history") {
-		t.Errorf("restore does not say how to go on:\n%s", out)
-	}
+	wantText(t, n.Must(t, "restore", dir, "--name", "audit", "--in-place"), "--new-history")
 	s := inPlace(t, k.primary, dir)
 	waitFollow(t, n, "the node refuses the restored server", func(f nodetest.Follow) bool { return strings.Contains(f.Message, "--new-history") })
 	n.Must(t, "attach", s.URI("postgres"), "--new-history", "--wait", "--quiet")

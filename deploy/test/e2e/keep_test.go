@@ -76,10 +76,7 @@ func (k *keeping) points(n *nodetest.Node) (list []keptPoint) {
 // run repeats a command until it succeeds: a busy machine may cause an election, or make an upload outlast the grace.
 func (k *keeping) run(n *nodetest.Node, args ...string) {
 	k.t.Helper()
-	eventually(k.t, fmt.Sprint(args, " succeeds"), func() (bool, string) {
-		r := n.Run(k.t.Context(), args...)
-		return r.Code == 0, r.Stderr
-	})
+	eventually(k.t, fmt.Sprint(args, " succeeds"), succeeds(k.t, n, args...))
 }
 
 // collect rewrites the primary's rows, and has the horizon pass all points on the nodes and in the object store.

@@ -331,11 +331,9 @@ func TestArchiveRecoversAPreparedTransactionAcrossAFailover_Slow(t *testing.T) {
 		m.awaitValue("select last_archived_wal >= '"+last+"' from pg_stat_archiver", "t")
 
 		trustLoopback(t, dir)
-		restored, err := pgtest.Open(t.Context(), dir, pgtest.Config{Major: major, Dir: dir + ".server", Settings: map[string]string{
+		restored := openServer(t, dir, pgtest.Config{Major: major, Dir: dir + ".server", Settings: map[string]string{
 			"restore_command": "cp " + archive + "/%f %p", "max_prepared_transactions": "2", "archive_mode": "off",
 		}})
-		noError(t, err)
-		pgtest.CloseWith(t, restored)
 		noError(t, restored.WaitTrue(withPatience(t), "select not pg_is_in_recovery()"))
 		want(t, restored.URI("postgres"), "select count(*) from acks", "1")
 	}

@@ -3,7 +3,6 @@ package e2e
 import (
 	"fmt"
 	"reflect"
-	"strings"
 	"testing"
 	"time"
 
@@ -58,10 +57,7 @@ func TestLeaseOfOneMoment_Slow(t *testing.T) {
 	// A busy machine may cause an election, or make an upload outlast the grace.
 	run := func(n *nodetest.Node, args ...string) {
 		t.Helper()
-		eventually(t, fmt.Sprint(args, " succeeds"), func() (bool, string) {
-			r := n.Run(ctx, args...)
-			return r.Code == 0, r.Stderr
-		})
+		eventually(t, fmt.Sprint(args, " succeeds"), succeeds(t, n, args...))
 	}
 
 	s.MustSQL(t, "postgres", "update t set i = -i", "drop table gone", "delete from cut where i > 10", "vacuum t, cut", "vacuum full pg_class")
@@ -77,9 +73,7 @@ func TestLeaseOfOneMoment_Slow(t *testing.T) {
 	})
 	held(t, n)
 	run(n, "gc")
-	if text := n.Must(t, "status"); !strings.Contains(text, "keeps one version of each page") || !strings.Contains(text, "clone x") {
-		t.Errorf("status does not tell of the lease:\n%s", text)
-	}
+	wantText(t, n.Must(t, "status"), "keeps one version of each page", "clone x")
 	n.Kill9()
 	noError(t, n.StartAgain(ctx))
 	caughtUp(t, n, s)

@@ -318,9 +318,7 @@ func TestLimitedCertificates_Slow(t *testing.T) {
 				t.Errorf("%s: %s", args, out)
 			}
 		}
-		if out := n.Must(t, "cert", "list"); !strings.Contains(out, "billing") || !strings.Contains(out, "(all)") {
-			t.Errorf("cert list: %s", out)
-		}
+		wantText(t, n.Must(t, "cert", "list"), "billing", "(all)")
 		out := filepath.Join(t.TempDir(), "x.pem")
 		refused(t, n, 2, []string{"cannot be limited"}, "cert", "issue", "x", "--role", "admin", "--source", "billing", "--out", out)
 		refused(t, n, 2, []string{"invalid source name"}, "cert", "issue", "x", "--source", "", "--out", out)

@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"path/filepath"
 	"slices"
-	"strings"
 	"testing"
 
 	"everpage/deploy/test/nodetest"
@@ -100,9 +99,7 @@ func TestLocalHistory_Slow(t *testing.T) {
 		})
 	}
 	shrunk(n)
-	if text := n.Must(t, "status"); !strings.Contains(text, "older versions are read from the object store") {
-		t.Errorf("status does not tell where the local history starts:\n%s", text)
-	}
+	wantText(t, n.Must(t, "status"), "older versions are read from the object store")
 	c.compare(t, n, old)
 	n.Must(t, "check")
 	n.Must(t, "verify")

@@ -159,7 +159,7 @@ func (p *lostPrimary) checkCommitsWait() {
 	for _, n := range p.nodes {
 		pids = append(pids, n.Pid())
 	}
-	eventually(p.t, "all pages arrive", func() (bool, string) { return p.restore("--remount").State == "complete", "" })
+	p.awaitAllPages()
 	resume := pause(pids...)
 	defer resume()
 	committed := make(chan error, 1)

@@ -48,9 +48,7 @@ func managedWithoutNodes(t *testing.T) *managed {
 }
 
 func (m *managed) useMajor(major int) {
-	var err error
-	m.bin, err = pgtest.Fetch(m.t.Context(), major)
-	noError(m.t, err)
+	m.bin = binOf(m.t, major)
 }
 
 func (m *managed) makeToken() {
@@ -59,11 +57,7 @@ func (m *managed) makeToken() {
 }
 
 func (m *managed) servers() string {
-	var addresses []string
-	for _, n := range m.nodes {
-		addresses = append(addresses, n.Address())
-	}
-	return strings.Join(addresses, ",")
+	return (&nodetest.Cluster{Nodes: m.nodes}).Addresses()
 }
 
 // newAgent returns an agent that is not started.
@@ -197,9 +191,15 @@ func (m *managed) startLoad() (stop func()) {
 // wantCommits waits for more commits of the load, and requires all so far.
 func (m *managed) wantCommits() {
 	m.t.Helper()
-	before := m.ledger.Len()
-	eventually(m.t, "the load commits", func() (bool, string) { return m.ledger.Len() >= before+20, "" })
+	awaitCommits(m.t, &m.ledger, 20)
 	m.wantLedger()
+}
+
+// awaitCommits waits for so many further commits.
+func awaitCommits(t *testing.T, commits *ledger.Ledger, more int) {
+	t.Helper()
+	goal := commits.Len() + more
+	eventually(t, "clients commit", func() (bool, string) { return commits.Len() >= goal, fmt.Sprint(commits.Len(), " of ", goal) })
 }
 
 func (m *managed) wantLedger() {

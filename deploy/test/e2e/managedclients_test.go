@@ -164,13 +164,10 @@ func (m *managed) startStandby(major int, restoreCommand string) *pgtest.Server 
 	dir := filepath.Join(sharedDirectory(t), "standby")
 	m.node().Must(t, "restore", dir, "--standby", "--quiet")
 	trustLoopback(t, dir)
-	standby, err := pgtest.Open(t.Context(), dir, pgtest.Config{Major: major, Dir: dir + ".server", Settings: map[string]string{
+	return openServer(t, dir, pgtest.Config{Major: major, Dir: dir + ".server", Settings: map[string]string{
 		"primary_conninfo": strings.ReplaceAll(m.url(), "+", "%20"), "restore_command": restoreCommand,
 		"wal_receiver_timeout": "5s", "wal_retrieve_retry_interval": "500ms", "max_prepared_transactions": "10", "shared_buffers": "16MB",
 	}})
-	noError(t, err)
-	pgtest.CloseWith(t, standby)
-	return standby
 }
 
 // awaitStandby waits until a standby streams the primary's timeline, and has replayed all that is flushed now.

@@ -201,8 +201,7 @@ func (m *managed) startHeldLoad() *heldLoad {
 
 func (l *heldLoad) awaitCommits() {
 	l.t.Helper()
-	before := l.ledger.Len()
-	eventually(l.t, "the load commits", func() (bool, string) { return l.ledger.Len() >= before+20, "" })
+	awaitCommits(l.t, &l.ledger, 20)
 	if l.ended.Load() > 0 {
 		l.t.Fatal("a session has ended")
 	}

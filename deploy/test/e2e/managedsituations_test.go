@@ -290,9 +290,7 @@ func TestPrimaryIsLeftForAnAttachedServer_Slow(t *testing.T) {
 	wantText(t, output(t, n, "restore", dir, "--in-place", "--take-over"), "shut down cleanly", "everpage attach")
 	hba := "local all all trust\nhost all,replication all 127.0.0.1/32 trust\n"
 	noError(t, os.WriteFile(filepath.Join(dir, "pg_hba.conf"), []byte(hba), 0o600))
-	plain, err := pgtest.Open(t.Context(), dir, pgtest.Config{Dir: dir + ".server"})
-	noError(t, err)
-	pgtest.CloseWith(t, plain)
+	plain := openServer(t, dir, pgtest.Config{Dir: dir + ".server"})
 	output(t, n, "attach", plain.URI("postgres"), "--wait", "--quiet")
 	rows, err := ledger.Read(withPatience(t), plain.URI("postgres"), ledger.SelectRows)
 	noError(t, err)

@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"io"
 	"net/http"
-	"os"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -36,9 +35,7 @@ func TestMetrics_Slow(t *testing.T) {
 	n.Must(t, "cert", "issue", "board", "--role", "status", "--out", filepath.Join(t.TempDir(), "board.pem"))
 	var wanted []string
 	for _, path := range []string{"../../prometheus/alerts.yml", "../../grafana/everpage.json"} {
-		b, err := os.ReadFile(path)
-		noError(t, err)
-		wanted = append(wanted, regexp.MustCompile(`\b(everpage|process)_[a-z_]+`).FindAllString(string(b), -1)...)
+		wanted = append(wanted, regexp.MustCompile(`\b(everpage|process)_[a-z_]+`).FindAllString(textOfFile(t, path), -1)...)
 	}
 	// Only named sources have these; see TestViewsOfTwoSources_Slow.
 	wanted = slices.DeleteFunc(wanted, func(name string) bool { return strings.HasPrefix(name, "everpage_source_") })

@@ -41,25 +41,23 @@ func TestServerOnAMount_Slow(t *testing.T) {
 	attach(t, n, primary)
 	noError(t, c.Settled(ctx, 8))
 	primary.MustSQL(t, "postgres", "create database bench", "create table cold as select g a, repeat('x', 1000) b from generate_series(1, 5000) g")
-	bench(t, primary, "-i", "-s", "3", "-q", "bench")
-	bench(t, primary, "-n", "-c", "2", "-t", "200", "bench")
+	pgbench(t, primary, "-i", "-s", "3", "-q", "bench")
+	pgbench(t, primary, "-n", "-c", "2", "-t", "200", "bench")
 	at := caughtUp(t, n, primary)
 	noError(t, c.Readable(ctx, at))
-	bench(t, primary, "-n", "-c", "2", "-t", "200", "bench") // the clone must not see it
+	pgbench(t, primary, "-n", "-c", "2", "-t", "200", "bench") // the clone must not see it
 
 	m := newMounted(t, n, c.Addresses(), primary, at)
 	settings := map[string]string{"fsync": "on", "checkpoint_timeout": "30s", "autovacuum": "off"}
 	began := time.Now()
-	s, err := pgtest.Open(ctx, m.Mountpoint, pgtest.Config{Dir: t.TempDir(), Settings: settings})
-	noError(t, err)
-	pgtest.CloseWith(t, s)
+	s := openServer(t, m.Mountpoint, pgtest.Config{Dir: t.TempDir(), Settings: settings})
 	t.Logf("the server answered after %s", time.Since(began))
 	noError(t, restoretest.NoRecovery(s))
 	c.Nodes[1].Kill9() // nobody notices
 	balanced(t, s, 400)
-	bench(t, s, "-n", "-c", "2", "-t", "200", "bench")
+	pgbench(t, s, "-n", "-c", "2", "-t", "200", "bench")
 	s.MustSQL(t, "bench", "checkpoint", "create table later as select g a from generate_series(1, 20000) g", "drop table later", "vacuum pgbench_branches")
-	bench(t, s, "-n", "-c", "2", "-t", "100", "bench")
+	pgbench(t, s, "-n", "-c", "2", "-t", "100", "bench")
 
 	m.kill(t)
 	noError(t, s.Kill9(ctx))
@@ -75,16 +73,14 @@ func TestServerOnAMount_Slow(t *testing.T) {
 		t.Errorf("pg_amcheck: %v: %s", err, out)
 	}
 	sqlError(t, s, "53100", "create unlogged table large as select g a, repeat('x', 1000) b from generate_series(1, 1000000) g")
-	bench(t, s, "-n", "-c", "2", "-t", "100", "bench")
+	pgbench(t, s, "-n", "-c", "2", "-t", "100", "bench")
 
 	m.hydrate(t)
 	n.Kill9()
 	noError(t, s.Stop(ctx, pgtest.Fast))
 	m.stop(t)
 	noError(t, s.Close())
-	s, err = pgtest.Open(ctx, m.Overlay, pgtest.Config{Dir: t.TempDir(), Settings: settings})
-	noError(t, err)
-	pgtest.CloseWith(t, s)
+	s = openServer(t, m.Overlay, pgtest.Config{Dir: t.TempDir(), Settings: settings})
 	balanced(t, s, 1200)
 	noError(t, s.Stop(ctx, pgtest.Fast))
 	if out, err := s.Client(ctx, "pg_checksums", "--check", "-D", m.Overlay); err != nil {
@@ -98,13 +94,6 @@ func sqlError(t *testing.T, s *pgtest.Server, code, sql string) {
 	_, err := s.SQL(t.Context(), "postgres", sql)
 	if pgerr, ok := errors.AsType[*pgconn.PgError](err); !ok || pgerr.Code != code {
 		t.Fatalf("%s: %v, want code %s", sql, err, code)
-	}
-}
-
-func bench(t *testing.T, s *pgtest.Server, args ...string) {
-	t.Helper()
-	if out, err := s.Pgbench(t.Context(), args...); err != nil {
-		t.Fatalf("pgbench: %v: %s", err, out)
 	}
 }
 
@@ -134,9 +123,7 @@ func newMounted(t *testing.T, n *nodetest.Node, servers string, primary *pgtest.
 			t.Error(err)
 		}
 	})
-	info, err := os.Stat(primary.DataDir())
-	noError(t, err)
-	owner := info.Sys().(*syscall.Stat_t)
+	owner := accountOfServer(t, primary)
 	m := &mounted{Options: fusefs.Options{Overlay: filepath.Join(disk, "overlay"), Mountpoint: filepath.Join(dir, "data"), Owner: int(owner.Uid), Group: int(owner.Gid)}}
 	noError(t, os.Mkdir(m.Mountpoint, 0o755))
 	began := time.Now()

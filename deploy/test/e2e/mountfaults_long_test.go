@@ -77,7 +77,7 @@ func TestMountedPrimaryUnderFaults(t *testing.T) {
 	}
 	p.collectBeyond(caughtUp(t, p.node, p.server))
 	noError(t, os.Remove(p.paceFile))
-	eventually(t, "all pages arrive", func() (bool, string) { return p.restore("--remount").State == "complete", "" })
+	p.awaitAllPages()
 	clients.Stop()
 
 	p.leaveEverpage()

@@ -202,10 +202,7 @@ func TestRequireLatest_Slow(t *testing.T) {
 	nodes := newCluster(t, 3, "--store", "file://"+t.TempDir(), "--archive-every", "1h")
 	attach(t, nodes[0], s)
 	settled(t, nodes[0], map[string]int{"node1": 8, "node2": 8, "node3": 8})
-	eventually(t, "the first backup is complete", func() (bool, string) {
-		r := nodes[0].Run(ctx, "backup", "now")
-		return r.Code == 0, r.Stderr
-	})
+	eventually(t, "the first backup is complete", succeeds(t, nodes[0], "backup", "now"))
 	for _, n := range nodes {
 		caughtUp(t, n, s)
 	}

@@ -84,10 +84,7 @@ func (m mountSite) crashMount(s *pgtest.Server) {
 func (m mountSite) startServer(port int) *pgtest.Server {
 	m.t.Helper()
 	settings := map[string]string{"fsync": "on", "shared_buffers": "16MB"}
-	s, err := pgtest.Open(m.t.Context(), m.dir, pgtest.Config{Port: port, Settings: settings, ReadyTimeout: patience})
-	noError(m.t, err)
-	pgtest.CloseWith(m.t, s)
-	return s
+	return openServer(m.t, m.dir, pgtest.Config{Port: port, Settings: settings, ReadyTimeout: patience})
 }
 
 // logMounts shows the logs in a home if the test has failed.
@@ -131,14 +128,6 @@ func buildVariant(t *testing.T, edits []nodetest.Edit) string {
 	return binary
 }
 
-// stockProgram returns the path of a program of the default major.
-func stockProgram(t *testing.T, name string) string {
-	t.Helper()
-	bin, err := pgtest.Fetch(t.Context(), pgtest.DefaultMajor)
-	noError(t, err)
-	return filepath.Join(bin, name)
-}
-
 func runAs(t *testing.T, account *syscall.Credential, program string, args ...string) {
 	t.Helper()
 	cmd := exec.Command(program, args...)
@@ -148,13 +137,6 @@ func runAs(t *testing.T, account *syscall.Credential, program string, args ...st
 	if out, err := cmd.CombinedOutput(); err != nil {
 		t.Fatalf("%s: %v\n%s", cmd, err, out)
 	}
-}
-
-// awaitCommits waits for so many further commits.
-func awaitCommits(t *testing.T, commits *ledger.Ledger, more int) {
-	t.Helper()
-	goal := commits.Len() + more
-	eventually(t, "clients commit", func() (bool, string) { return commits.Len() >= goal, fmt.Sprint(commits.Len(), " of ", goal) })
 }
 
 func wantCommits(t *testing.T, s *pgtest.Server, commits []ledger.Commit) {

@@ -163,9 +163,7 @@ func newStorm(t *testing.T, binary string) *storm {
 		"fsync": "on", "shared_buffers": "1MB",
 		"bgwriter_flush_after": "0", "checkpoint_flush_after": "0", // written pages stay with the kernel for as long as it likes
 	}
-	s.primary, err = pgtest.Open(t.Context(), s.dir, pgtest.Config{Port: lost.Port(), Settings: settings, ReadyTimeout: patience})
-	noError(t, err)
-	pgtest.CloseWith(t, s.primary)
+	s.primary = openServer(t, s.dir, pgtest.Config{Port: lost.Port(), Settings: settings, ReadyTimeout: patience})
 	onBranch(t, s.node, 2, 2)
 	return s
 }

@@ -111,9 +111,7 @@ func testRelFind(t *testing.T, major int) {
 			t.Errorf("%v does not show the name: %s", args, text)
 		}
 	}
-	if text := n.Must(t, "du"); !strings.Contains(text, "postgres.pg_toast.pg_toast_2618 (toast table of pg_catalog.pg_rewrite)") { // what is new is still in memory
-		t.Errorf("du does not show names: %s", text)
-	}
+	wantText(t, n.Must(t, "du"), "postgres.pg_toast.pg_toast_2618 (toast table of pg_catalog.pg_rewrite)") // what is new is still in memory
 	var kept []foundName
 	if err := n.JSON(t.Context(), &kept, "rel", "find", "kept"); err != nil || len(kept) != 1 || kept[0].To == nil || kept[0].To.What != "dropped" {
 		t.Errorf("a table that was dropped after VACUUM FULL of pg_class: %v, %v", kept, err)

@@ -13,14 +13,11 @@ import (
 // equal to what the node has when it stops.
 func TestNewestMajor_Slow(t *testing.T) {
 	t.Parallel()
-	ctx := t.Context()
 	s := pgtest.New(t, pgtest.Config{Major: int(pg.MajorLast), Settings: primarySettings(map[string]string{"max_prepared_transactions": "5", "max_replication_slots": "5"})})
-	if _, err := s.Pgbench(ctx, "-i", "-q", "-s", "1"); err != nil {
-		t.Fatal(err)
-	}
+	pgbench(t, s, "-i", "-q", "-s", "1")
 	s.MustSQL(t, "postgres", "create table shared (a int primary key, n int)", "insert into shared select i, 0 from generate_series(1, 1500) i")
 	n := newNode(t)
-	load := startLoad(t, s)
+	stopLoad := startLoad(t, s)
 	attach(t, n, s)
 
 	// A lock of the transaction and an update of a part of it make a multixact of each row, more than one page of offsets holds.
@@ -41,7 +38,7 @@ func TestNewestMajor_Slow(t *testing.T) {
 	if got := fmt.Sprint(r.MustSQL(t, "postgres", sums)); got != "[[4598 1500 0]]" {
 		t.Errorf("the restored server goes on with %s", got)
 	}
-	load.stop()
+	stopLoad()
 	n.Must(t, "check", "--quiet")
 	compareStopped(t, n, s)
 }

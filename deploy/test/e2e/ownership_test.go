@@ -1,14 +1,12 @@
 package e2e
 
 import (
-	"fmt"
 	"io/fs"
 	"net/http"
 	"net/http/httptest"
 	"net/http/httputil"
 	"net/url"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -125,10 +123,7 @@ func readOnlyURL(t *testing.T, bucket string) string {
 func TestDrill_Slow(t *testing.T) {
 	t.Parallel()
 	bucket := s3test.NewFake(t, nil)
-	keys := filepath.Join(t.TempDir(), "keys")
-	if out, err := exec.CommandContext(t.Context(), everpage, "store", "new-key", keys).CombinedOutput(); err != nil {
-		t.Fatalf("%v: %s", err, out)
-	}
+	keys := newKeyFile(t, everpage)
 	data := t.TempDir()
 	config := func(name, store string, args ...string) nodetest.Config {
 		return nodetest.Config{Binary: everpage, Data: filepath.Join(data, name), Env: bucket.Env(),
@@ -144,11 +139,7 @@ func TestDrill_Slow(t *testing.T) {
 	attach(t, owner.Source("billing"), billing)
 	owner.Must(t, "backup", "now")
 	s.MustSQL(t, "postgres", "create table t as select generate_series(1, 1000) i")
-	end := caughtUp(t, owner, s)
-	eventually(t, "the WAL is archived", func() (bool, string) {
-		list := backupList(t, owner)
-		return list.Archive.End >= end, fmt.Sprint(list.Archive)
-	})
+	archivedAll(t, owner, s)
 
 	refusesToStart(t, config("spare", readable, "--recover", "--recover-force=false"), "a running cluster is writing")
 	drill := nodetest.New(t, config("spare", readable, "--recover", "--read-only", "--restore-rate", "1"))
@@ -176,9 +167,8 @@ func TestDrill_Slow(t *testing.T) {
 	refusesToStart(t, config("owner", writable, "--recover", "--read-only"), "requires an empty data directory")
 
 	countConnections := func() int {
-		log, err := os.ReadFile(s.LogFile())
-		noError(t, err)
-		return strings.Count(string(log), "connection received: host=127.0.0.1") // a restore tries sockets to find a free port
+		log := textOfFile(t, s.LogFile())
+		return strings.Count(log, "connection received: host=127.0.0.1") // a restore tries sockets to find a free port
 	}
 	s.MustSQL(t, "postgres", "select 1") // the owner's last connection is logged by then
 	connections := countConnections()

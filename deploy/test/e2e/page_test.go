@@ -121,18 +121,14 @@ func TestASlotThatIsLeftBehindIsToldAndDroppedLater_Slow(t *testing.T) {
 	s, n := newPrimary(t), newNode(t)
 	attach(t, n, s)
 	noError(t, s.Stop(t.Context(), pgtest.Fast))
-	if out := n.Must(t, "detach"); !strings.Contains(out, "pg_drop_replication_slot") {
-		t.Errorf("detach doesn't print the SQL that drops the slot:\n%s", out)
-	}
+	wantText(t, n.Must(t, "detach"), "pg_drop_replication_slot")
 	n.Kill9()
 	noError(t, n.StartAgain(t.Context()))
 	if f, err := n.Status(t.Context()); err != nil || !strings.Contains(strings.Join(f.Warnings, "\n"), slotName) {
 		t.Errorf("status doesn't warn of the slot: %q, %v", f.Warnings, err)
 	}
 	noError(t, s.StartAgain(t.Context()))
-	if out := n.Must(t, "detach"); !strings.Contains(out, "dropped slot "+slotName) {
-		t.Errorf("the second detach doesn't drop the slot:\n%s", out)
-	}
+	wantText(t, n.Must(t, "detach"), "dropped slot "+slotName)
 	if rows := s.MustSQL(t, "postgres", "select slot_name from pg_replication_slots"); len(rows) != 0 {
 		t.Errorf("slots left: %v", rows)
 	}

@@ -20,9 +20,8 @@ import (
 // pageAPIBlock returns the code block of docs/reference/page-api.md that contains a text.
 func pageAPIBlock(t *testing.T, containing string) string {
 	t.Helper()
-	page, err := os.ReadFile("../../../docs/reference/page-api.md")
-	noError(t, err)
-	for _, m := range regexp.MustCompile("(?ms)^```\\w+\n(.*?)^```$").FindAllStringSubmatch(string(page), -1) {
+	page := textOfFile(t, "../../../docs/reference/page-api.md")
+	for _, m := range regexp.MustCompile("(?ms)^```\\w+\n(.*?)^```$").FindAllStringSubmatch(page, -1) {
 		if strings.Contains(m[1], containing) {
 			return m[1]
 		}

@@ -9,7 +9,6 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 
@@ -36,19 +35,6 @@ func (s smallSuccession) moveInPlace(name string, mode pgtest.Mode) string {
 		noError(t, os.RemoveAll(clone.OverlayOf(old.DataDir())))
 	}
 	return text
-}
-
-// inBackground runs work until the result is called, or the test ends.
-func inBackground(t *testing.T, work func(context.Context)) (stop func()) {
-	ctx, cancel := context.WithCancel(t.Context())
-	var running sync.WaitGroup
-	running.Go(func() { work(ctx) })
-	stop = func() {
-		cancel()
-		running.Wait()
-	}
-	t.Cleanup(stop)
-	return stop
 }
 
 // standbyWithSlot starts a stock standby of the primary's address.

@@ -3,7 +3,6 @@ package e2e
 import (
 	"context"
 	"fmt"
-	"strings"
 	"testing"
 
 	"everpage/deploy/test/nodetest"
@@ -99,9 +98,7 @@ func TestSlotsAfterSwitchover_Slow(t *testing.T) {
 	refused(t, n, 3, []string{"no slots remain"}, "cluster", "forget-server", fmt.Sprint("127.0.0.1:", p.primary.Port()))
 	n.Kill9()
 	noError(t, n.StartAgain(t.Context()))
-	if out := n.Must(t, "detach"); !strings.Contains(out, fmt.Sprint(slotName, " on 127.0.0.1:", old.Port())) {
-		t.Errorf("detach does not name the old primary:\n%s", out)
-	}
+	wantText(t, n.Must(t, "detach"), fmt.Sprint(slotName, " on 127.0.0.1:", old.Port()))
 	want(t, p.primary.URI("postgres"), slotNames, "")
 	attach(t, n, p.primary)
 	noError(t, old.MakeStandby())

@@ -19,8 +19,7 @@ func TestBranchExec(t *testing.T) {
 	s.MustSQL(t, "shop", "insert into orders values (1)")
 	d := newEndpoint(t, n)
 	dev := d.branch(n, "create", "dev")
-	bin, err := pgtest.Fetch(t.Context(), pgtest.DefaultMajor)
-	noError(t, err)
+	bin := binOf(t, pgtest.DefaultMajor)
 	psql := filepath.Join(bin, "psql")
 	services := scriptFile(t, fmt.Sprintf("[primary]\nhost=127.0.0.1\nport=%d\nuser=postgres\ndbname=shop\n", s.Port()))
 	env := append(os.Environ(), "PGSERVICEFILE="+services, "PGSERVICE=primary", "PGHOSTADDR=127.0.0.1", "PGHOST=127.0.0.1",

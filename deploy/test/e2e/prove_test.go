@@ -111,8 +111,7 @@ func TestProveOtherMajors_Slow(t *testing.T) {
 			attach(t, n, s)
 			s.MustSQL(t, "postgres", "begin", "lock locked", "insert into locked values (2)", "prepare transaction 'open'")
 			at := caughtUp(t, n, s).String()
-			bin, err := pgtest.Fetch(t.Context(), int(major))
-			noError(t, err)
+			bin := binOf(t, int(major))
 			var v struct {
 				Relations         int
 				Skipped, Failures []string

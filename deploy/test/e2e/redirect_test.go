@@ -55,9 +55,7 @@ func TestMountsMoveToARecoveredNode_Slow(t *testing.T) {
 		t.Fatalf("the supervisor has the sources %v", sources)
 	}
 	for _, path := range sources {
-		source, err := os.ReadFile(path)
-		noError(t, err)
-		wantText(t, string(source), recovered.Address())
+		wantText(t, textOfFile(t, path), recovered.Address())
 	}
 	want(t, copied.URI, countLog, "500000")
 }

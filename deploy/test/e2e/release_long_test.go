@@ -37,9 +37,7 @@ func TestRollingUpgrade(t *testing.T) {
 // be downgraded afterwards.
 func testRollingUpgrade(t *testing.T, before string) {
 	s := newPrimary(t, map[string]string{"synchronous_commit": "local", "synchronous_standby_names": "ANY 1 (node1, node2, node3)"})
-	if _, err := s.Pgbench(t.Context(), "-i", "-q", "-s", "1"); err != nil {
-		t.Fatal(err)
-	}
+	pgbench(t, s, "-i", "-q", "-s", "1")
 	s.MustSQL(t, "postgres", "create table log (i bigint)")
 
 	args := []string{"--segment-blocks", "16", "--shards", "8", "--dead-after", "1m"}
@@ -49,16 +47,14 @@ func testRollingUpgrade(t *testing.T, before string) {
 	attach(t, c.Nodes[0], s)
 	settle := func() {
 		t.Helper()
-		ctx, cancel := context.WithTimeout(t.Context(), patience)
-		defer cancel()
-		noError(t, c.Settled(ctx, 3*8))
+		noError(t, c.Settled(withPatience(t), 3*8))
 	}
 	settle()
 	at := caughtUp(t, c.Nodes[0], s)
 	want, pages, err := c.Nodes[0].Digest(t.Context(), at)
 	noError(t, err)
 
-	load := startLoad(t, s)
+	stopLoad := startLoad(t, s)
 	commits := repeat(t, "commits", func(ctx context.Context, i int) error {
 		_, err := s.SQL(ctx, "postgres", fmt.Sprintf("set synchronous_commit = on; insert into log values (%d)", i))
 		return err
@@ -100,7 +96,7 @@ func testRollingUpgrade(t *testing.T, before string) {
 	noError(t, last.StartAgain(t.Context()))
 	commits.stop(t)
 	reads.stop(t)
-	load.stop()
+	stopLoad()
 	s.MustSQL(t, "postgres", "alter system set synchronous_standby_names = ''", "select pg_reload_conf()")
 	compareStopped(t, c.Nodes[0], s)
 }
@@ -150,6 +146,14 @@ func releaseBefore(t *testing.T, version string) string {
 		t.Fatalf("build the release before: %v\n%s", err, stderrOf(err))
 	}
 	return strings.TrimSpace(string(built))
+}
+
+// upgradeNode stops a node, and starts it again with this release.
+func upgradeNode(t *testing.T, n *nodetest.Node) {
+	t.Helper()
+	noError(t, n.Stop())
+	n.SetBinary(everpage)
+	noError(t, n.StartAgain(t.Context()))
 }
 
 // repeated is something that users do all the time, and that must not fail.

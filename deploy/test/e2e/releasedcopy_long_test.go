@@ -33,11 +33,8 @@ const releasedCopyShards = 4
 // format. The copy must give the primaries' rows, both as the earlier release left it and after these updates.
 func testReleasedCopy(t *testing.T, release string, nodes int) {
 	r := &releasedCopy{
-		t: t, dir: t.TempDir(), keys: filepath.Join(t.TempDir(), "keys"),
+		t: t, dir: t.TempDir(), keys: newKeyFile(t, release),
 		primaries: map[string]*churned{"default": newChurned(t), "billing": newChurned(t)}, newest: map[string]pg.LSN{},
-	}
-	if out, err := exec.CommandContext(t.Context(), release, "store", "new-key", r.keys).CombinedOutput(); err != nil {
-		t.Fatalf("store new-key: %v\n%s", err, out)
 	}
 	r.primaries["billing"].MustSQL(t, "postgres", "delete from churned where i > 5000") // tells the sources apart
 	objects := t.TempDir()
@@ -129,9 +126,7 @@ func (r *releasedCopy) awaitArchived(source string) {
 func (r *releasedCopy) upgrade(c *nodetest.Cluster, n *nodetest.Node) {
 	t := r.t
 	r.awaitRecord(n)
-	noError(t, n.Stop())
-	n.SetBinary(everpage)
-	noError(t, n.StartAgain(t.Context()))
+	upgradeNode(t, n)
 	r.settle(c)
 	r.awaitRecord(n)
 }

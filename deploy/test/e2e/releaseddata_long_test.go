@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"maps"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -102,10 +101,7 @@ func TestDataOfEarlierReleases(t *testing.T) {
 				args = append(args, "--memtable-size", "2000000")
 			}
 			if c.encrypted {
-				keys := filepath.Join(t.TempDir(), "keys")
-				if out, err := exec.CommandContext(t.Context(), old, "store", "new-key", keys).CombinedOutput(); err != nil {
-					t.Fatalf("store new-key: %v\n%s", err, out)
-				}
+				keys := newKeyFile(t, old)
 				args = append(args, "--store-key-file", keys)
 			}
 			s := newPrimary(t)
@@ -221,9 +217,7 @@ func writeReleasedClones(t *testing.T, n *nodetest.Node) cloneHome {
 	home := newCloneHome(t, n)
 	for _, name := range releasedClones {
 		c := home.create(t, name, "--name", "first")
-		if _, err := pgtest.Query(t.Context(), c.URI, "create table own as select * from ledger"); err != nil {
-			t.Fatal(err)
-		}
+		mustQuery(t, c.URI, "create table own as select * from ledger")
 	}
 	n.Must(t, "clone", "stop", "stopped", "--clones", home.Dir)
 	noError(t, home.KillSupervisor())

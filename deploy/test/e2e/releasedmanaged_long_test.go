@@ -36,12 +36,6 @@ func newReleasedManaged(t *testing.T, release string, nodes int) *managed {
 	return m
 }
 
-func (m *managed) upgradeNode(n *nodetest.Node) {
-	noError(m.t, n.Stop())
-	n.SetBinary(everpage)
-	noError(m.t, n.StartAgain(m.t.Context()))
-}
-
 // wantUpgraded requires that the nodes no longer log in. The role of release 0.8 remains until the user drops it.
 func (m *managed) wantUpgraded() {
 	m.t.Helper()
@@ -65,7 +59,7 @@ func testRollingManaged(t *testing.T, release string) {
 	m.must(createPhysicalSlot, "alter system set work_mem = '7MB'", "create table log (i int)", createCDCSlot, "insert into log values (1)")
 	m.startLoad()
 	for _, n := range m.nodes {
-		m.upgradeNode(n)
+		upgradeNode(t, n)
 		waitState(t, n, "streaming", "")
 		m.wantCommits()
 	}
@@ -108,9 +102,9 @@ func testReleasedManaged(t *testing.T, release string, stopsFirst bool) {
 	m.wantCommits()
 	if stopsFirst {
 		noError(t, c.Stop())
-		m.upgradeNode(m.nodes[0])
+		upgradeNode(t, m.nodes[0])
 	} else {
-		m.upgradeNode(m.nodes[0])
+		upgradeNode(t, m.nodes[0])
 		m.wantCommits()
 		noError(t, c.Stop())
 	}

@@ -51,18 +51,12 @@ func (r *releasedMount) settle() {
 // upgrade replaces one node after another, and then the supervisor. The mount's process remains the old one.
 func (r *releasedMount) upgrade(afterEach func()) {
 	for _, n := range r.cluster.Nodes {
-		r.upgradeNode(n)
+		upgradeNode(r.t, n)
 		r.settle()
 		afterEach()
 	}
 	r.upgradeSupervisor()
 	afterEach()
-}
-
-func (r *releasedMount) upgradeNode(n *nodetest.Node) {
-	noError(r.t, n.Stop())
-	n.SetBinary(everpage)
-	noError(r.t, n.StartAgain(r.t.Context()))
 }
 
 func (r *releasedMount) upgradeSupervisor() {
@@ -184,7 +178,7 @@ func testReleasedEviction(t *testing.T, release string, nodes int) {
 	waitValue(t, r.stock, "show max_wal_size", "1GB")
 	r.replay(wideTable("wide", hinted, 10) + "; select pg_switch_wal()")
 	r.stock.MustSQL(t, "postgres", "update wide set version = -1", "create table dropped ()", "drop table dropped")
-	r.awaitReplay()
+	awaitReplay(r.t, r.server, r.stock)
 	r.wantRows(r.server, "true")
 	reconfigure(t, r.stock, "max_wal_size", "32MB")
 	waitValue(t, r.stock, "show max_wal_size", "32MB")
@@ -221,12 +215,8 @@ func newReleasedReplica(t *testing.T, release string, nodes int, initdbArgs ...s
 // replay ends with a restartpoint, which keeps a recovery from writing the pages again.
 func (r releasedReplica) replay(statement string) {
 	r.stock.MustSQL(r.t, "postgres", statement, "checkpoint")
-	r.awaitReplay()
+	awaitReplay(r.t, r.server, r.stock)
 	r.server.MustSQL(r.t, "postgres", "checkpoint")
-}
-
-func (r releasedReplica) awaitReplay() {
-	awaitQuery(r.t, r.server, fmt.Sprintf("select pg_last_wal_replay_lsn() >= '%s'", flushed(r.t, r.stock)))
 }
 
 func (r releasedReplica) awaitEviction(table string) {

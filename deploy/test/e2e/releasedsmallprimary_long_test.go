@@ -126,7 +126,7 @@ func testReleasedTakeOver(t *testing.T, release string, nodes int) {
 	drill.Kill9()
 
 	for _, n := range r.cluster.Nodes {
-		r.upgradeNode(n)
+		upgradeNode(t, n)
 		waitState(t, n, "waiting", "fenced by take-over")
 		want(t, old.URI("postgres"), waitingCommits, "1")
 	}

@@ -153,9 +153,7 @@ func testRollingSources(t *testing.T, release string) {
 	t.Cleanup(func() { _ = c.Close() })
 	all, d := writeReleasedSources(t, release, c)
 	for i, n := range c.Nodes {
-		noError(t, n.Stop())
-		n.SetBinary(everpage)
-		noError(t, n.StartAgain(t.Context()))
+		upgradeNode(t, n)
 		for _, s := range all {
 			noError(t, c.Source(s.name).Settled(withPatience(t), 3*4))
 		}

@@ -123,8 +123,7 @@ var hostileSettings = []string{
 func newRescueScene(t *testing.T, major pg.Major) *rescueScene {
 	r := &rescueScene{node: newNode(t), primary: pgtest.New(t, pgtest.Config{Major: int(major), Settings: primarySettings()})}
 	s := r.primary
-	bin, err := pgtest.Fetch(t.Context(), int(major))
-	noError(t, err)
+	bin := binOf(t, int(major))
 	r.common = []string{"--clones", newCloneHome(t, r.node).Dir, "--pg-bin", bin}
 	s.MustSQL(t, "postgres", "create database shop")
 	s.MustSQL(t, "shop", rescueSchema)

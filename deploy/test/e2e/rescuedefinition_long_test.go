@@ -24,8 +24,7 @@ func TestRescueDefinitionsOnOtherMajors(t *testing.T) {
 func TestRescueWithoutPgDump(t *testing.T) {
 	t.Parallel()
 	r := &rescueScene{node: newNode(t), primary: pgtest.New(t, pgtest.Config{Major: 19, Settings: primarySettings()})}
-	bin, err := pgtest.Fetch(t.Context(), 19)
-	noError(t, err)
+	bin := binOf(t, 19)
 	r.common = []string{"--clones", newCloneHome(t, r.node).Dir, "--pg-bin", bin, "--into", r.primary.URI("shop")}
 	r.primary.MustSQL(t, "postgres", "create database shop")
 	attach(t, r.node, r.primary)

@@ -215,9 +215,7 @@ func (d *definitionScene) testTable(t *testing.T) {
 	if out, err := d.primary.Psql(t.Context(), "shop", script, nil); err == nil || !strings.Contains(err.Error(), "not everything can be restored") {
 		t.Errorf("the script printed %q, error %v", out, err)
 	}
-	if out := d.script(t, "shop", "--table", "orders", "--definition", "--inserts", "--allow-partial"); !strings.Contains(out, "not created|view public.both_sides") {
-		t.Errorf("the script printed:\n%s", out)
-	}
+	wantText(t, d.script(t, "shop", "--table", "orders", "--definition", "--inserts", "--allow-partial"), "not created|view public.both_sides")
 	d.want(t, "table both_sides", "1")
 	d.sql(t, "create or replace view both_sides as select o.id from orders o, other.lines; revoke all on both_sides from intruder")
 	d.wantDump(t, "shop", d.was)
@@ -331,11 +329,7 @@ func (d *definitionScene) testIncomplete(t *testing.T) {
 	d.sql(t, "drop schema scratch cascade")
 	refused(t, d.node, 1, []string{"scratch.cache", "--empty-unlogged"}, d.command("--schema", "scratch", "--file", "-")...)
 	lacks := fmt.Sprint(d.connect(t, "--schema", "scratch", "--empty-unlogged", "--allow-partial").Lacks)
-	for _, text := range []string{"scratch.cache", "column color of table other.paints, which --column", "index other.paints_color, which needs column color"} {
-		if !strings.Contains(lacks, text) {
-			t.Errorf("%q is not among %s", text, lacks)
-		}
-	}
+	wantText(t, lacks, "scratch.cache", "column color of table other.paints, which --column", "index other.paints_color, which needs column color")
 	d.script(t, "shop", "--table", "paints", "--column", "color")
 	d.want(t, "select color from other.paints", "red")
 }

@@ -7,7 +7,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"strings"
 	"syscall"
 	"testing"
 	"time"
@@ -76,9 +75,7 @@ func restoredServer(t *testing.T, dir string) *pgtest.Server {
 
 func restoredServerOf(t *testing.T, major int, dir string) *pgtest.Server {
 	t.Helper()
-	s, err := pgtest.Open(t.Context(), dir, pgtest.Config{Major: major, Dir: dir + ".server"})
-	noError(t, err)
-	pgtest.CloseWith(t, s)
+	s := openServer(t, dir, pgtest.Config{Major: major, Dir: dir + ".server"})
 	noError(t, restoretest.NoRecovery(s))
 	return s
 }
@@ -112,9 +109,7 @@ func TestRestoreWhileIngesting_Slow(t *testing.T) {
 			fmt.Sprintf("insert into in_%s select g, repeat('x', 50) from generate_series(1, 3000) g", name))
 	}
 	s.MustSQL(t, "postgres", "create unlogged table fleeting (a int primary key)", "insert into fleeting select generate_series(1, 1000)", "create database bench")
-	if _, err := s.Pgbench(ctx, "-i", "-q", "-s", "1", "bench"); err != nil {
-		t.Fatal(err)
-	}
+	pgbench(t, s, "-i", "-q", "-s", "1", "bench")
 	benchCtx, stop := context.WithCancel(ctx)
 	bench := make(chan error, 1)
 	go func() {
@@ -164,7 +159,7 @@ func TestRestoreWhileIngesting_Slow(t *testing.T) {
 		t.Errorf("two restores got timelines %d and %d", a, b)
 	}
 	for i, dir := range dirs {
-		checksums, err := exec.CommandContext(ctx, filepath.Join(fetch(t), "pg_checksums"), "--check", "-D", dir).CombinedOutput()
+		checksums, err := exec.CommandContext(ctx, stockProgram(t, "pg_checksums"), "--check", "-D", dir).CombinedOutput()
 		if err != nil || !bytes.Contains(checksums, []byte("Bad checksums:  0")) {
 			t.Errorf("pg_checksums of %s: %v\n%s", dir, err, checksums)
 		}
@@ -209,14 +204,6 @@ func TestRestoreWhileIngesting_Slow(t *testing.T) {
 	refused(t, n, 2, []string{"OLD=NEW"}, "restore", filepath.Join(t.TempDir(), "five"), "--tablespace-mapping", "here")
 }
 
-// fetch returns where PostgreSQL's programs are.
-func fetch(t *testing.T) string {
-	t.Helper()
-	bin, err := pgtest.Fetch(t.Context(), pgtest.DefaultMajor)
-	noError(t, err)
-	return bin
-}
-
 // restoreCommand is a restore that is not waited for yet.
 type restoreCommand struct {
 	*exec.Cmd
@@ -243,12 +230,8 @@ func TestRestoreInterrupted_Slow(t *testing.T) {
 	s := newPrimary(t)
 	n := newNode(t)
 	s.MustSQL(t, "postgres", "create database bench")
-	if _, err := s.Pgbench(t.Context(), "-i", "-q", "-s", "2", "bench"); err != nil {
-		t.Fatal(err)
-	}
-	if _, err := s.Pgbench(t.Context(), "-n", "-t", "100", "bench"); err != nil {
-		t.Fatal(err)
-	}
+	pgbench(t, s, "-i", "-q", "-s", "2", "bench")
+	pgbench(t, s, "-n", "-t", "100", "bench")
 	attach(t, n, s)
 
 	c := beginRestore(t, n, filepath.Join(t.TempDir(), "interrupted"))
@@ -257,11 +240,7 @@ func TestRestoreInterrupted_Slow(t *testing.T) {
 	if code := c.ProcessState.ExitCode(); code != 1 {
 		t.Errorf("exit code %d after an interrupt: %s%s", code, c.stdout.String(), c.stderr.String())
 	}
-	for _, text := range []string{"interrupted", c.dir, "no server starts on it", "remove it"} {
-		if !strings.Contains(c.stderr.String(), text) {
-			t.Errorf("the message lacks %q: %s", text, c.stderr.String())
-		}
-	}
+	wantText(t, c.stderr.String(), "interrupted", c.dir, "no server starts on it", "remove it")
 	if _, err := os.Stat(filepath.Join(c.dir, "global", "pg_control")); !os.IsNotExist(err) {
 		t.Errorf("the interrupted directory has a pg_control: %v", err)
 	}
@@ -297,9 +276,7 @@ func TestRestoreInterrupted_Slow(t *testing.T) {
 		return err
 	})
 	noError(t, err)
-	if out := n.Must(t, "restore", filepath.Join(t.TempDir(), "roots"), "--quiet"); !strings.Contains(out, "chown -R postgres:") {
-		t.Errorf("root is not told about the owner: %s", out)
-	}
+	wantText(t, n.Must(t, "restore", filepath.Join(t.TempDir(), "roots"), "--quiet"), "chown -R postgres:")
 }
 
 // timeText is a time as the commands read it.

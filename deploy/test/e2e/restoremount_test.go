@@ -79,10 +79,7 @@ func (s *restoreMountScene) awaitComplete() {
 
 func (s *restoreMountScene) start() *pgtest.Server {
 	s.Helper()
-	server, err := pgtest.Open(s.Context(), s.dir, pgtest.Config{Major: pgtest.DefaultMajor, Settings: map[string]string{"fsync": "on"}})
-	noError(s.T, err)
-	pgtest.CloseWith(s.T, server)
-	return server
+	return openServer(s.T, s.dir, pgtest.Config{Major: pgtest.DefaultMajor, Settings: map[string]string{"fsync": "on"}})
 }
 
 func (s *restoreMountScene) entry() string {
@@ -226,13 +223,10 @@ func TestRestoreMountOfSmallStandby_Slow(t *testing.T) {
 func TestStandbyCloneChecksSpaceAndReportsLag_Slow(t *testing.T) {
 	t.Parallel()
 	s := restoreMountSetUp(t)
-	bin, err := pgtest.Fetch(t.Context(), pgtest.DefaultMajor)
-	noError(t, err)
+	bin := binOf(t, pgtest.DefaultMajor)
 	s.primary.MustSQL(t, "postgres", "insert into t values (0)")
 	create := []string{"clone", "create", "reports", "--standby", "--pg-bin", bin, "--clones"}
-	if out := s.node.Must(t, append(create, s.clones.Dir, "--disk", "192MB")...); !strings.Contains(out, "is catching up") {
-		t.Errorf("the output does not say that the standby is behind:\n%s", out)
-	}
+	wantText(t, s.node.Must(t, append(create, s.clones.Dir, "--disk", "192MB")...), "is catching up")
 	small, err := os.MkdirTemp("/tmp", "evc") // a socket's path is short
 	noError(t, err)
 	defer os.Remove(small)

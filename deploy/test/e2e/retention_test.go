@@ -75,9 +75,7 @@ func TestRetention_Slow(t *testing.T) {
 	})
 	outside(t, n, random, rel, first, middle)
 	compareDigests(t, n, want)
-	if text := n.Must(t, "retention", "show"); !strings.Contains(text, "lease") {
-		t.Errorf("retention show does not tell of the lease:\n%s", text)
-	}
+	wantText(t, n.Must(t, "retention", "show"), "lease")
 
 	release(t, c, leased)
 	eventually(t, "the horizon has passed where the lease was", func() (bool, string) {

@@ -56,10 +56,7 @@ func conninfoAs(port int, role, database string, more ...string) string {
 // sessionAs opens a session that ends with the test at the latest.
 func sessionAs(t *testing.T, port int, role, database string, more ...string) *pgconn.PgConn {
 	t.Helper()
-	conn, err := pgconn.Connect(t.Context(), conninfoAs(port, role, database, more...))
-	noError(t, err)
-	t.Cleanup(func() { conn.Conn().Close() })
-	return conn
+	return connectTo(t, conninfoAs(port, role, database, more...))
 }
 
 // loginState returns the SQLSTATE with which a server refuses a session, or "ok".

@@ -6,8 +6,6 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
-
-	"everpage/deploy/test/pgtest"
 )
 
 // rowchangeSummary is the events and totals of a transaction in the JSON of everpage changes.
@@ -41,8 +39,7 @@ func TestChangesFollowCatalogs_Slow(t *testing.T) {
 	s, n := newPrimary(t, map[string]string{"autovacuum": "off"}), newNode(t)
 	attach(t, n, s)
 	from := caughtUp(t, n, s).String()
-	bin, err := pgtest.Fetch(t.Context(), s.Major())
-	noError(t, err)
+	bin := binOf(t, s.Major())
 	common := []string{"--clones", newCloneHome(t, n).Clones.Dir, "--pg-bin", bin, "-o", "json"}
 	changes := func(into any, args ...string) {
 		r := n.Run(t.Context(), append(append([]string{"changes"}, args...), common...)...)

@@ -172,8 +172,7 @@ var rowHistorySettings = map[string]string{"autovacuum": "off"}
 
 // read makes the scene read through a node.
 func (s *rowHistoryScene) read(t *testing.T, n *nodetest.Node) {
-	bin, err := pgtest.Fetch(t.Context(), s.primary.Major())
-	noError(t, err)
+	bin := binOf(t, s.primary.Major())
 	s.node, s.common = n, []string{"--clones", newCloneHome(t, n).Dir, "--pg-bin", bin}
 }
 
@@ -286,11 +285,7 @@ func checkRowHistory(t *testing.T, major int) {
 			t.Errorf("CSV:\n%s", out)
 		}
 		out := s.node.Must(t, s.args("orders", "ID=42")...)
-		for _, text := range []string{"the newest 20 of", "(added) -> ", "-> (dropped)", "truncated", "another key", `\x1b`, "everpage changes --xid"} {
-			if !strings.Contains(out, text) {
-				t.Errorf("the output lacks %q:\n%s", text, out)
-			}
-		}
+		wantText(t, out, "the newest 20 of", "(added) -> ", "-> (dropped)", "truncated", "another key", `\x1b`, "everpage changes --xid")
 	})
 	t.Run("refusals", func(t *testing.T) {
 		refused(t, s.node, 2, []string{"COLUMN=VALUE"}, s.args("orders", "42")...)

@@ -35,8 +35,7 @@ func rowsSettings(walLevel string) map[string]string {
 
 func newRowsProof(t *testing.T, s *pgtest.Server) *rowsProof {
 	t.Helper()
-	bin, err := pgtest.Fetch(t.Context(), s.Major())
-	noError(t, err)
+	bin := binOf(t, s.Major())
 	p := &rowsProof{t: t, random: randtest.New(t), bin: bin}
 	p.workload = rowtest.NewWorkload(p.random, regexp.MustCompile(*rowsTraps))
 	noError(t, p.workload.Setup(t.Context(), s))

@@ -220,7 +220,7 @@ func (d damagedSource) mount(t *testing.T) {
 	d.node.Must(t, restore("--mount")...)
 	t.Cleanup(func() { d.node.Run(context.Background(), restore("--unmount", "--force")...) })
 	wantOnlyDamagedBlock(t, filepath.Join(dir, d.logsFile))
-	s := openSalvaged(t, dir, 0)
+	s := openServer(t, dir, pgtest.Config{})
 	s.MustSQL(t, "postgres", "create table written as select 42 i", "alter index logs_pkey rename to renamed")
 	eventually(t, "the intact pages arrive", func() (bool, string) {
 		text := d.node.Must(t, restore("--remount")...)
@@ -247,7 +247,7 @@ func (d damagedSource) inPlace(t *testing.T) {
 	noError(t, d.primary.Stop(t.Context(), pgtest.Fast))
 	dir := filepath.Join(dirOfServer(t, d.primary, ""), "data")
 	report := d.salvage(t, 5, "restore", dir, "--in-place")
-	s := openSalvaged(t, dir, d.primary.Port())
+	s := openServer(t, dir, pgtest.Config{Port: d.primary.Port()})
 	d.wantIntactRows(t, s) // the stale index would count the lost rows too
 	eventually(t, "the node refuses to follow", func() (bool, string) {
 		text := d.node.Run(t.Context(), "doctor").Stdout
@@ -275,14 +275,6 @@ func wantOnlyDamagedBlock(t *testing.T, path string) {
 			t.Fatalf("block %d: %v", block, err)
 		}
 	}
-}
-
-func openSalvaged(t *testing.T, dir string, port int) *pgtest.Server {
-	t.Helper()
-	s, err := pgtest.Open(t.Context(), dir, pgtest.Config{Port: port})
-	noError(t, err)
-	pgtest.CloseWith(t, s)
-	return s
 }
 
 func (d damagedSource) salvage(t *testing.T, pages int, args ...string) datadir.Salvage {

@@ -1,13 +1,11 @@
 package e2e
 
 import (
-	"bytes"
 	"context"
 	"crypto/tls"
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io/fs"
 	"net"
 	"os"
 	"path/filepath"
@@ -228,23 +226,9 @@ func refuseRaft(t *testing.T, n *nodetest.Node, reader *pki.Credentials) {
 // nowhere fails if a file below a directory has a text.
 func nowhere(t *testing.T, dir, text string) {
 	t.Helper()
-	err := filepath.WalkDir(dir, func(path string, d fs.DirEntry, err error) error {
-		if errors.Is(err, fs.ErrNotExist) { // the node goes on
-			return nil
-		}
-		if err != nil || d.IsDir() {
-			return err
-		}
-		b, err := os.ReadFile(path)
-		if bytes.Contains(b, []byte(text)) {
-			t.Errorf("%s has the primary's password", path)
-		}
-		if errors.Is(err, fs.ErrNotExist) {
-			return nil
-		}
-		return err
-	})
-	noError(t, err)
+	for _, path := range filesContaining(t, dir, text) {
+		t.Errorf("%s has the primary's password", path)
+	}
 }
 
 // TestPasswordGetsANewKey_Slow: the primary's password is encrypted anew after the keys were changed, and nodes go on connecting with it.
@@ -257,9 +241,7 @@ func TestPasswordGetsANewKey_Slow(t *testing.T) {
 		t.Fatalf("attach: %s", r.Stderr)
 	}
 	sealed := func() string {
-		b, err := os.ReadFile(filepath.Join(n.Data(), "cluster", "state"))
-		noError(t, err)
-		return regexp.MustCompile(`sealed:[\w-]+`).FindString(string(b))
+		return regexp.MustCompile(`sealed:[\w-]+`).FindString(textOfFile(t, filepath.Join(n.Data(), "cluster", "state")))
 	}
 	var first string
 	eventually(t, "the password is encrypted", func() (bool, string) { first = sealed(); return first != "", first })
@@ -339,10 +321,7 @@ func TestOpenClusterGetsCertificates_Slow(t *testing.T) {
 		noError(t, x.StartAgain(t.Context()))
 		settled(t, n, all)
 	}
-	eventually(t, "all nodes have certificates", func() (bool, string) {
-		r := n.Run(t.Context(), "cluster", "set", "tls", "required")
-		return r.Code == 0, r.Stderr
-	})
+	eventually(t, "all nodes have certificates", succeeds(t, n, "cluster", "set", "tls", "required"))
 	reading.end(t, "nodes get certificates")
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	defer cancel()

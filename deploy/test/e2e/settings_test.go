@@ -127,10 +127,6 @@ func TestSettingsOfAnUnprivilegedRole_Slow(t *testing.T) {
 	caughtUp(t, n, s)
 	dir := filepath.Join(t.TempDir(), "copy")
 	printed := n.Must(t, "restore", dir, "--in-place")
-	for _, text := range []string{"pg_file_settings", "until ALTER SYSTEM RESET: app.tenant, "} {
-		if !strings.Contains(printed, text) {
-			t.Errorf("%q is not in:\n%s", text, printed)
-		}
-	}
+	wantText(t, printed, "pg_file_settings", "until ALTER SYSTEM RESET: app.tenant, ")
 	want(t, restoredServer(t, dir).URI("postgres"), "select current_setting('app.tenant') || current_setting('standard_conforming_strings')", "newoff")
 }

@@ -24,10 +24,7 @@ func TestNodesShareTheWAL_Slow(t *testing.T) {
 	nodes := newCluster(t, 4, args...)
 	nodes[0].Must(t, "cluster", "set", "replicas", "1")
 	attach(t, nodes[0], s)
-	eventually(t, "the first backup is complete", func() (bool, string) {
-		r := nodes[0].Run(t.Context(), "backup", "now")
-		return r.Code == 0, r.Stderr
-	})
+	eventually(t, "the first backup is complete", succeeds(t, nodes[0], "backup", "now"))
 	awaitSharedArchiving(t, nodes, s)
 
 	list := func() []nodeShare {

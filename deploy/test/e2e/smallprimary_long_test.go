@@ -247,8 +247,5 @@ func (p *smallPrimary) checkContents() {
 
 func (p *smallPrimary) openServer(dir string, port int, settings map[string]string) *pgtest.Server {
 	p.t.Helper()
-	s, err := pgtest.Open(p.t.Context(), dir, pgtest.Config{Major: p.primary.Major(), Port: port, Settings: settings, ReadyTimeout: patience})
-	noError(p.t, err)
-	pgtest.CloseWith(p.t, s)
-	return s
+	return openServer(p.t, dir, pgtest.Config{Major: p.primary.Major(), Port: port, Settings: settings, ReadyTimeout: patience})
 }

@@ -17,7 +17,6 @@ import (
 
 	"everpage/deploy/test/nodetest"
 	"everpage/deploy/test/pgtest"
-	"everpage/pageapi/overlay"
 	"everpage/wal/pg"
 )
 
@@ -109,10 +108,7 @@ func anyOfPorts(ports ...int) string {
 
 func (r *smallReplica) addStockStandby() {
 	r.primary.MustSQL(r.t, "postgres", "select pg_create_physical_replication_slot('stock', true)")
-	stock, err := r.primary.Standby(r.t.Context(), "stock", pgtest.Config{Settings: map[string]string{"primary_slot_name": "stock"}})
-	noError(r.t, err)
-	pgtest.CloseWith(r.t, stock)
-	r.stock = stock
+	r.stock = newStandby(r.t, r.primary, "stock", pgtest.Config{Settings: map[string]string{"primary_slot_name": "stock"}})
 }
 
 func (r *smallReplica) replayed(s *pgtest.Server) pg.LSN {
@@ -189,14 +185,9 @@ func (r *smallReplica) dumpDigest(s *pgtest.Server) string {
 
 func (r *smallReplica) promote() {
 	t, uri := r.t, r.replica.URI("postgres")
-	base := func() overlay.Base {
-		base, err := overlay.ReadBase(r.overlay())
-		noError(t, err)
-		return base
-	}
 	want(t, uri, "select pg_promote(wait_seconds => 600)", "t")
-	eventually(t, "eviction ends", func() (bool, string) { return base().Final, "" })
-	final := base().LSN
+	eventually(t, "eviction ends", func() (bool, string) { return baseOfMount(t, r.dir).Final, "" })
+	final := baseOfMount(t, r.dir).LSN
 	r.replica.MustSQL(t, "postgres", "update wide set version = version + 1 where id < 1000", "checkpoint")
 	onBranch(t, r.node, 3, 3)
 	caughtUp(t, r.node, r.replica)
@@ -206,7 +197,7 @@ func (r *smallReplica) promote() {
 	})
 	r.replica.MustSQL(t, "postgres", "update wide set version = version + 1 where id < 2000")
 	want(t, uri, "select sum(version) from wide where id < 2000", "9000")
-	if moved := base().LSN; moved != final {
+	if moved := baseOfMount(t, r.dir).LSN; moved != final {
 		t.Errorf("the base of a primary has moved from %s to %s", final, moved)
 	}
 }

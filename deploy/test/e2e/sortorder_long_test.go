@@ -78,8 +78,7 @@ type libraryScene struct {
 func TestPrimaryWithAnotherCLibrary(t *testing.T) {
 	for _, o := range otherLibraries {
 		t.Run(o.name, func(t *testing.T) {
-			bin, err := pgtest.Fetch(t.Context(), o.major)
-			noError(t, err)
+			bin := binOf(t, o.major)
 			s := libraryScene{undoScene: undoScene{T: t, node: newNode(t), primary: o.start(t), database: "shop"}, library: o, bin: bin}
 			s.home = newCloneHome(t, s.node)
 			s.common = []string{"--clones", s.home.Dir, "--pg-bin", bin}
@@ -222,9 +221,7 @@ func (s libraryScene) testBranches() {
 func (s libraryScene) testPlainRestore() {
 	t := s.T
 	v := restoreSorted(t, s.node)
-	restored, err := pgtest.Open(t.Context(), v.Dir, pgtest.Config{Major: s.library.major})
-	noError(t, err)
-	pgtest.CloseWith(t, restored)
+	restored := openServer(t, v.Dir, pgtest.Config{Major: s.library.major})
 	const isValid = "select indisvalid from pg_index where indexrelid = 'users_pkey'::regclass"
 	want(t, restored.URI("shop"), foundByKey, "2000")
 	want(t, restored.URI("shop"), isValid, map[bool]string{true: "t", false: "f"}[s.library.verdict == "cannot_tell"])
@@ -252,9 +249,7 @@ func (s libraryScene) testRestore() {
 	if v.SortOrder.Verdict != s.library.verdict {
 		t.Errorf("restore says %+v, want %s", v, s.library.verdict)
 	}
-	replacement, err := pgtest.Open(t.Context(), v.Dir, pgtest.Config{Major: s.library.major, Port: s.primary.Port(), Settings: primarySettings()})
-	noError(t, err)
-	pgtest.CloseWith(t, replacement)
+	replacement := openServer(t, v.Dir, pgtest.Config{Major: s.library.major, Port: s.primary.Port(), Settings: primarySettings()})
 	found := mustQuery(t, replacement.URI("shop"), foundByKey)
 	if (found != "2000") != (s.library.verdict == "order_differs") {
 		t.Errorf("before REINDEX, PostgreSQL finds %s of 2000 rows, but the verdict is %s", found, s.library.verdict)
@@ -302,9 +297,7 @@ func TestSortOrderOutlivesTheNodes(t *testing.T) {
 // The trial of a promoted standby says nothing about the time before its promotion.
 func TestSortOrderAcrossAPromotion(t *testing.T) {
 	primary := otherLibrary{major: 15, locale: "en_US.UTF-8", musl: true}.start(t)
-	standby, err := primary.Standby(t.Context(), "glibc", pgtest.Config{Settings: primarySettings()})
-	noError(t, err)
-	pgtest.CloseWith(t, standby)
+	standby := newStandby(t, primary, "glibc", pgtest.Config{Settings: primarySettings()})
 	n := newNode(t)
 	attach(t, n, primary)
 	waitTrial(t, n)
@@ -347,10 +340,7 @@ func TestSortOrderChangesOnTheSource(t *testing.T) {
 			} else if err := old.CopyCold(dir); err != nil {
 				t.Fatal(err)
 			}
-			var err error
-			s.primary, err = pgtest.Open(t.Context(), dir, pgtest.Config{Major: 15, Port: old.Port(), Settings: primarySettings()})
-			noError(t, err)
-			pgtest.CloseWith(t, s.primary)
+			s.primary = openServer(t, dir, pgtest.Config{Major: 15, Port: old.Port(), Settings: primarySettings()})
 			s.testOldIndexes()
 		})
 	}
@@ -367,9 +357,7 @@ func (s libraryScene) testOldIndexes() {
 	from := caughtUp(t, s.node, s.primary)
 	s.commit("reindex table copied; update users set credit = 0")
 	at := caughtUp(t, s.node, s.primary)
-	if out := s.node.Run(t.Context(), "doctor").Stdout; !strings.Contains(out, "run REINDEX DATABASE") {
-		t.Errorf("doctor names no REINDEX:\n%s", out)
-	}
+	wantText(t, s.node.Run(t.Context(), "doctor").Stdout, "run REINDEX DATABASE")
 	between := s.home.create(t, "between")
 	want(t, between.URI, foundByKey, "2000")
 	if !slices.Equal(between.Unsorted, []string{"shop: public.users_pkey", "shop: public.part_pkey"}) {
@@ -414,9 +402,7 @@ func TestRangePartitionsInAnotherOrder(t *testing.T) {
 	home := newCloneHome(t, s.node)
 
 	c := home.create(t, "one")
-	if notes := strings.Join(c.Notes, "\n"); !strings.Contains(notes, "(bare: public.ranged, shop: public.ranged)") {
-		t.Errorf("the notes do not name the tables:\n%s", notes)
-	}
+	wantText(t, strings.Join(c.Notes, "\n"), "(bare: public.ranged, shop: public.ranged)")
 	d := newEndpointIn(t, s.node, home, everpage)
 	parent := d.branch(s.node, "create", "parent", "--database", "shop")
 	mustQuery(t, parent, rebuildIn(t, noticesAtLogin(t, parent)))
@@ -429,15 +415,11 @@ func TestRangePartitionsInAnotherOrder(t *testing.T) {
 			want(t, regexp.MustCompile(`/(shop|bare|postgres)(\?|$)`).ReplaceAllString(uri, "/"+database+"$2"), query, "200")
 		}
 	}
-	if notices := noticesAtLogin(t, child); !strings.Contains(notices, "shop: public.ranged") {
-		t.Errorf("a login does not name the table:\n%s", notices)
-	}
+	wantText(t, noticesAtLogin(t, child), "shop: public.ranged")
 	s.says(`Rows of "public"."ranged"`, "restore", "--source", "child", filepath.Join(t.TempDir(), "copy"))
 
 	v := restoreSorted(t, s.node)
-	restored, err := pgtest.Open(t.Context(), v.Dir, pgtest.Config{Major: 15, Settings: primarySettings()})
-	noError(t, err)
-	pgtest.CloseWith(t, restored)
+	restored := openServer(t, v.Dir, pgtest.Config{Major: 15, Settings: primarySettings()})
 	for database, query := range found {
 		want(t, restored.URI(database), query, "200")
 	}

@@ -28,9 +28,7 @@ func TestUndoDropWithAnotherCollationVersion(t *testing.T) {
 		s.commit("create table numbers (i int primary key)")
 		caughtUp(t, s.node, s.primary)
 		result := restoreSorted(t, s.node)
-		restored, err := pgtest.Open(t.Context(), result.Dir, pgtest.Config{})
-		noError(t, err)
-		pgtest.CloseWith(t, restored)
+		restored := openServer(t, result.Dir, pgtest.Config{})
 		const invalid = "select string_agg(indexrelid::regclass::text, ' ' order by indisprimary) from pg_index where not indisvalid"
 		want(t, restored.URI("postgres"), invalid, "words_name_idx words_pkey")
 		for _, step := range result.SortOrder.Steps {

@@ -90,7 +90,7 @@ func TestSourcesUnderFaults(t *testing.T) {
 	step("the dead and the detached primary return")
 	noError(t, dead.primary.StartAgain(t.Context()))
 	attach(t, f.anyNode(detached), detached.primary)
-	f.setQuorum(detached, fleetQuorum)
+	setSynchronous(t, detached.primary, fleetQuorum)
 	f.startWriter(dead)
 	f.startWriter(detached)
 	f.proceed()
@@ -258,16 +258,11 @@ func (f *fleet) detach(s *fleetSource) {
 	f.t.Logf("source %s is detached", s.name)
 	f.mark(s)
 	noError(f.t, f.stopWriter(s))
-	f.setQuorum(s, "")
+	setSynchronous(f.t, s.primary, "")
 	f.anyNode(s).Must(f.t, "detach")
 	if slots, _ := slotsOf(f.t, s.primary); slots != "" {
 		f.t.Errorf("the detached primary still has the slots %s", slots)
 	}
-}
-
-func (f *fleet) setQuorum(s *fleetSource, names string) {
-	s.primary.MustSQL(f.t, "postgres", "alter system set synchronous_standby_names = '"+names+"'", "select pg_reload_conf()")
-	noError(f.t, s.primary.WaitTrue(withPatience(f.t), "select current_setting('synchronous_standby_names') = '"+names+"'"))
 }
 
 // loseAllNodes deletes the data of all nodes under load. It recovers one from the object store; the other two join it

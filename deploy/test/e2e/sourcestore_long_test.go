@@ -200,9 +200,7 @@ func TestSourcesInTheObjectStore(t *testing.T) {
 	if err := billing.JSON(ctx, &policy, "retention", "show"); err != nil || policy.Seconds != 9*24*3600 {
 		t.Errorf("the retention is %+v, %v", policy, err)
 	}
-	if points := billing.Must(t, "keep", "list"); !strings.Contains(points, "audit") {
-		t.Errorf("the kept points:\n%s", points)
-	}
+	wantText(t, billing.Must(t, "keep", "list"), "audit")
 	waitFollow(t, billing, "the old node's slot is known", func(f nodetest.Follow) bool {
 		return strings.Contains(fmt.Sprint(f.Warnings), "billing_node1, from before this cluster was recovered")
 	})

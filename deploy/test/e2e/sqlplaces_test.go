@@ -14,7 +14,6 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"everpage/cmd/compute/clone"
-	"everpage/deploy/test/pgtest"
 )
 
 func TestSQLLimitsAndClients_Slow(t *testing.T) {
@@ -101,9 +100,7 @@ func TestSQLLimitsAndClients_Slow(t *testing.T) {
 
 	t.Run("idle servers make room", func(t *testing.T) {
 		for range maxServers {
-			if _, err := pgtest.Query(t.Context(), conninfoAs(p.port, "app", "shop@m1"), "create temp table x ()"); err != nil {
-				t.Fatal(err)
-			}
+			mustQuery(t, conninfoAs(p.port, "app", "shop@m1"), "create temp table x ()")
 		}
 		want(t, conninfoAs(p.port, "other", "shop@m2"), "select count(*) from a", "100")
 		// Those that were written to are all still there.

@@ -27,9 +27,7 @@ func TestBaseBackupOfNow_Slow(t *testing.T) {
 	if out, err := primary.Client(ctx, "pg_verifybackup", dir); err != nil {
 		t.Errorf("%s, %v", out, err)
 	}
-	s, err := pgtest.Open(ctx, dir, pgtest.Config{Dir: t.TempDir()})
-	noError(t, err)
-	pgtest.CloseWith(t, s)
+	s := openServer(t, dir, pgtest.Config{Dir: t.TempDir()})
 	for _, sql := range []string{"insert into later values (3)", "select pg_switch_wal()", "insert into later values (4)"} {
 		primary.MustSQL(t, "shop", sql)
 		want := primary.MustSQL(t, "shop", "select max(a) from later")[0][0]
@@ -56,9 +54,7 @@ func TestNewStandby_Slow(t *testing.T) {
 	} {
 		dir := filepath.Join(t.TempDir(), c.name)
 		n.Must(t, append([]string{"restore", dir, "--standby"}, c.args...)...)
-		s, err := pgtest.Open(t.Context(), dir, pgtest.Config{Dir: t.TempDir()})
-		noError(t, err)
-		pgtest.CloseWith(t, s)
+		s := openServer(t, dir, pgtest.Config{Dir: t.TempDir()})
 		primary.MustSQL(t, "shop", "insert into later select max(a) + 1 from later")
 		want := primary.MustSQL(t, "shop", "select max(a) from later")[0][0]
 		caughtUp(t, n, primary)
@@ -112,9 +108,7 @@ func recoveryIsCutOff(t *testing.T, n *nodetest.Node, primary *pgtest.Server) {
 	// Before the last segment the command makes the file "held", and goes on when the test has renamed it to "cut".
 	command := fmt.Sprintf(`if [ %%f = %s ] && [ ! -e cut ]; then touch held; while [ -e held ]; do sleep 0.1; done; export EVERPAGE_WAIT=1s; fi; %s wal fetch --server %s %%f "%%p"`,
 		last, everpage, n.Address())
-	s, err := pgtest.Open(ctx, dir, pgtest.Config{Dir: t.TempDir(), Settings: map[string]string{"restore_command": command}})
-	noError(t, err)
-	pgtest.CloseWith(t, s)
+	s := openServer(t, dir, pgtest.Config{Dir: t.TempDir(), Settings: map[string]string{"restore_command": command}})
 	eventually(t, "recovery asks for the last segment", func() (bool, string) {
 		_, err := os.Stat(filepath.Join(dir, "held"))
 		return err == nil, s.LogTail()

@@ -96,9 +96,7 @@ func TestTimelinesAfterRestoresInPlace_Slow(t *testing.T) {
 	attach(t, n, primary)
 	base := filepath.Join(t.TempDir(), "base")
 	noError(t, primary.Basebackup(ctx, base))
-	behind, err := primary.Standby(ctx, "behind", pgtest.Config{Dir: t.TempDir(), Settings: map[string]string{"restore_command": fetchCommand(n.Address())}})
-	noError(t, err)
-	pgtest.CloseWith(t, behind)
+	behind := newStandby(t, primary, "behind", pgtest.Config{Dir: t.TempDir(), Settings: map[string]string{"restore_command": fetchCommand(n.Address())}})
 	noError(t, behind.Stop(ctx, pgtest.Fast))
 	// These two look for a newer timeline at their start, when there is none. Their first fetch of a segment after the
 	// backup's is held back until the cluster follows the restored primary.
@@ -124,8 +122,7 @@ func TestTimelinesAfterRestoresInPlace_Slow(t *testing.T) {
 		caughtUp(t, n, primary)
 		if round == 0 {
 			firstFork = good
-			bin, err := pgtest.Fetch(ctx, primary.Major())
-			noError(t, err)
+			bin := binOf(t, primary.Major())
 			h.create(t, "look", "--lsn", good, "--pg-bin", bin)
 		} else {
 			// Timeline 3 is a plain copy's, 4 is never started, and 5 is tried on another port, where it archives its history.
@@ -258,9 +255,7 @@ func TestStreamingFromSQLOverFailovers_Slow(t *testing.T) {
 	standby := mustOpenDirectory(t, dir, 0, nil)
 	receiver := startWALReceiver(t, primary, from)
 	for round := range 2 {
-		next, err := primary.Standby(ctx, "next", pgtest.Config{Dir: t.TempDir(), Port: ports[(round+1)%2]})
-		noError(t, err)
-		pgtest.CloseWith(t, next)
+		next := newStandby(t, primary, "next", pgtest.Config{Dir: t.TempDir(), Port: ports[(round+1)%2]})
 		primary.MustSQL(t, "postgres", "insert into log values (1)")
 		waitDigest(t, "the standby", standby, primary)
 		noError(t, primary.Stop(ctx, pgtest.Fast))

@@ -22,15 +22,9 @@ import (
 
 // background runs pgbench until the test stops it.
 func background(t *testing.T, s *pgtest.Server, rate string) (stop func()) {
-	t.Helper()
-	ctx, cancel := context.WithCancel(t.Context())
-	var done sync.WaitGroup
-	done.Go(func() {
+	return inBackground(t, func(ctx context.Context) {
 		_, _ = s.Pgbench(ctx, "-n", "-c", "2", "-T", "600", "-R", rate) // ends when it is killed
 	})
-	stop = sync.OnceFunc(func() { cancel(); done.Wait() })
-	t.Cleanup(stop)
-	return stop
 }
 
 func wait(t *testing.T, d time.Duration) {

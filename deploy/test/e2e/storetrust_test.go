@@ -222,10 +222,7 @@ func TestRebuildLostBackup_Slow(t *testing.T) {
 		r := n.Run(t.Context(), "backup", "now", "--rebuild")
 		return r.Code == 0, r.Stderr
 	})
-	eventually(t, "the new backup is whole", func() (bool, string) {
-		r := n.Run(t.Context(), "verify")
-		return r.Code == 0, r.Stdout + r.Stderr
-	})
+	eventually(t, "the new backup is whole", succeeds(t, n, "verify"))
 	n.Kill9()
 	other.Kill9()
 	recovered := newNode(t, "--store", "file://"+dir, "--recover")

@@ -79,10 +79,7 @@ func (s *succession) unmount(name string) {
 // start runs a server on a restored directory. Port 0 is on no attached host.
 func (s *succession) start(name string, port int) *pgtest.Server {
 	s.t.Helper()
-	server, err := pgtest.Open(s.t.Context(), s.dir(name), pgtest.Config{Major: s.primary.Major(), Port: port, ReadyTimeout: patience})
-	noError(s.t, err)
-	pgtest.CloseWith(s.t, server)
-	return server
+	return openServer(s.t, s.dir(name), pgtest.Config{Major: s.primary.Major(), Port: port, ReadyTimeout: patience})
 }
 
 // output runs a command that must succeed, and returns all that it has printed.

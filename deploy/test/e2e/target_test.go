@@ -203,13 +203,6 @@ func checkTransactionTargets(t *testing.T, n *nodetest.Node, ours []xactEnd) {
 	}
 }
 
-func position(t *testing.T, s *pgtest.Server) pg.LSN {
-	t.Helper()
-	text, err := s.CurrentLSN(t.Context())
-	noError(t, err)
-	return parseLSN(t, text)
-}
-
 // Every kind of target, and how those fail that cannot be met.
 func TestTargets(t *testing.T) {
 	t.Parallel()

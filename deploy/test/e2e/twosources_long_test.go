@@ -4,7 +4,6 @@ package e2e
 
 import (
 	"fmt"
-	"os"
 	"path/filepath"
 	"testing"
 
@@ -27,7 +26,7 @@ func TestSourcesOfCopies(t *testing.T) {
 	if out, err := primary.Client(t.Context(), "pg_basebackup", "-D", streaming, "-d", from, "-X", "stream", "-R", "--no-sync"); err != nil {
 		t.Fatalf("%s, %v", out, err)
 	}
-	standbys := []string{openServer(t, fetching).URI("postgres"), openServer(t, streaming).URI("postgres"), h.create(t, "follower", "--standby", "--source", "billing").URI}
+	standbys := []string{openTwin(t, fetching).URI("postgres"), openTwin(t, streaming).URI("postgres"), h.create(t, "follower", "--standby", "--source", "billing").URI}
 
 	billing.Must(t, "undo", "--xid", w.xids["billing"], "--into", primary.URI("postgres"), "--apply", "--clones", h.Dir)
 	want(t, primary.URI("postgres"), selectName, "nobody")
@@ -42,9 +41,8 @@ func TestSourcesOfCopies(t *testing.T) {
 
 	implied := filepath.Join(t.TempDir(), "implied")
 	n.Must(t, "restore", implied, "--standby")
-	conf, err := os.ReadFile(filepath.Join(implied, "postgresql.auto.conf"))
-	noError(t, err)
-	wantText(t, string(conf), "restore_command = 'EVERPAGE_SOURCE=default ")
+	conf := textOfFile(t, filepath.Join(implied, "postgresql.auto.conf"))
+	wantText(t, conf, "restore_command = 'EVERPAGE_SOURCE=default ")
 
 	// An endpoint serves only what its flag or its certificate allows, and that source is then implied.
 	certificate := filepath.Join(t.TempDir(), "billing.pem")

@@ -28,7 +28,7 @@ func newTwins(t *testing.T) twins {
 	noError(t, first.Stop(t.Context(), pgtest.Fast))
 	noError(t, first.CopyCold(dir))
 	noError(t, first.StartAgain(t.Context()))
-	w := twins{n, map[string]*pgtest.Server{"default": first, "billing": openServer(t, dir)}, map[string]string{}}
+	w := twins{n, map[string]*pgtest.Server{"default": first, "billing": openTwin(t, dir)}, map[string]string{}}
 	attach(t, n, first)
 	attach(t, n.Source("billing"), w.servers["billing"])
 	for name, s := range w.servers {
@@ -39,12 +39,9 @@ func newTwins(t *testing.T) twins {
 	return w
 }
 
-func openServer(t *testing.T, dir string) *pgtest.Server {
+func openTwin(t *testing.T, dir string) *pgtest.Server {
 	t.Helper()
-	s, err := pgtest.Open(t.Context(), dir, pgtest.Config{Dir: t.TempDir(), Settings: primarySettings()})
-	noError(t, err)
-	pgtest.CloseWith(t, s)
-	return s
+	return openServer(t, dir, pgtest.Config{Dir: t.TempDir(), Settings: primarySettings()})
 }
 
 // withEnv runs a command with EVERPAGE_SOURCE, and returns all that it printed.

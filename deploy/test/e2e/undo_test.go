@@ -148,8 +148,7 @@ func TestUndo_Slow(t *testing.T) {
 		t.Run(fmt.Sprint(major), func(t *testing.T) {
 			t.Parallel()
 			s := undoScene{node: newNode(t), primary: pgtest.New(t, pgtest.Config{Major: int(major), Settings: primarySettings()})}
-			bin, err := pgtest.Fetch(t.Context(), int(major))
-			noError(t, err)
+			bin := binOf(t, int(major))
 			s.common = []string{"--clones", newCloneHome(t, s.node).Dir, "--pg-bin", bin}
 			attach(t, s.node, s.primary)
 			for name, run := range cases {

@@ -95,12 +95,9 @@ func testUndoServers(t *testing.T, major int) {
 	ctx, n := t.Context(), newNode(t)
 	s := ancestryScene{T: t, config: pgtest.Config{Major: major, Settings: primarySettings()}}
 	s.primary = s.server(pgtest.Init(ctx, s.config))
-	var err error
-	s.bin, err = pgtest.Fetch(ctx, major)
-	noError(t, err)
+	s.bin = binOf(t, major)
 	if major == pgtest.DefaultMajor { // not every build has pg_resetwal
-		var owner syscall.Stat_t
-		noError(t, syscall.Stat(s.primary.DataDir(), &owner))
+		owner := accountOfServer(t, s.primary)
 		reset := exec.CommandContext(ctx, filepath.Join(s.bin, "pg_resetwal"), "-e", "1", s.primary.DataDir())
 		reset.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: owner.Uid, Gid: owner.Gid, NoSetGroups: true}}
 		noError(t, reset.Run())

@@ -15,8 +15,7 @@ import (
 // One accident precedes the wraparound of transaction IDs, and one follows it. The IDs 0 to 2 between them never end.
 func TestUndoAcrossWraparound(t *testing.T) {
 	t.Parallel()
-	bin, err := pgtest.Fetch(t.Context(), pgtest.DefaultMajor)
-	noError(t, err)
+	bin := binOf(t, pgtest.DefaultMajor)
 	s := undoScene{T: t, node: newNode(t), primary: newPrimaryAtXID(t, bin, 1<<32-50), database: "postgres"}
 	s.common = []string{"--clones", newCloneHome(t, s.node).Dir, "--pg-bin", bin}
 	s.commit("create table t (id int primary key, v int); insert into t values (1, 10), (2, 20)")
@@ -41,8 +40,7 @@ func newPrimaryAtXID(t *testing.T, bin string, xid pg.TransactionID) *pgtest.Ser
 	primary.MustSQL(t, "postgres", "vacuum freeze")
 	noError(t, primary.Stop(t.Context(), pgtest.Fast))
 
-	var owner syscall.Stat_t
-	noError(t, syscall.Stat(primary.DataDir(), &owner))
+	owner := accountOfServer(t, primary)
 	reset := exec.CommandContext(t.Context(), filepath.Join(bin, "pg_resetwal"), "-x", fmt.Sprint(xid), "-u", fmt.Sprint(xid), primary.DataDir())
 	reset.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: owner.Uid, Gid: owner.Gid, NoSetGroups: true}}
 	noError(t, reset.Run())

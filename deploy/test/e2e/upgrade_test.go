@@ -19,13 +19,11 @@ func TestPrimaryIsUpgraded_Slow(t *testing.T) {
 		t.Run(older, func(t *testing.T) {
 			t.Parallel()
 			s := pgtest.New(t, pgtest.Config{Major: major, Release: older, Settings: primarySettings()})
-			if _, err := s.Pgbench(t.Context(), "-i", "-q", "-s", "1"); err != nil {
-				t.Fatal(err)
-			}
+			pgbench(t, s, "-i", "-q", "-s", "1")
 			s.MustSQL(t, "postgres", "create extension pg_walinspect", "create table seen (a int, t text) with (fillfactor = 50, autovacuum_enabled = off)",
 				"insert into seen select i, 'first' from generate_series(1, 3000) i")
 			n := newNode(t)
-			load := startLoad(t, s)
+			stopLoad := startLoad(t, s)
 			attach(t, n, s)
 			if named := changeVisiblePages(t, s); named != "0" {
 				t.Errorf("%s records of %s name the page of the visibility map that they clear: it is no release without that", named, older)
@@ -38,7 +36,7 @@ func TestPrimaryIsUpgraded_Slow(t *testing.T) {
 			if named := changeVisiblePages(t, s); named == "0" {
 				t.Errorf("no record of %v names the page of the visibility map that it clears", s.MustSQL(t, "postgres", "show server_version")[0])
 			}
-			load.stop()
+			stopLoad()
 			n.Must(t, "check", "--quiet")
 			compareStopped(t, n, s)
 		})

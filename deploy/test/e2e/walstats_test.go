@@ -7,10 +7,7 @@ import (
 	"path/filepath"
 	"regexp"
 	"strconv"
-	"strings"
 	"testing"
-
-	"everpage/deploy/test/pgtest"
 )
 
 // amount is what WAL of a kind there is: records, bytes, and bytes of full-page images.
@@ -44,8 +41,7 @@ var statistics = regexp.MustCompile(`(?m)^(\w+) +(\d+) \([^)]*\) +(\d+) \([^)]*\
 func TestWALStats(t *testing.T) {
 	t.Parallel()
 	s := newPrimary(t, map[string]string{"autovacuum": "off", "wal_keep_size": "1GB"})
-	bin, err := pgtest.Fetch(t.Context(), s.Major())
-	noError(t, err)
+	bin := binOf(t, s.Major())
 	n := newNode(t, "--memtable-size", "1MB")
 	attach(t, n, s)
 	from := regexp.MustCompile(`msg="starting base backup" start=(\S+)`).FindStringSubmatch(n.Log())
@@ -87,7 +83,5 @@ func TestWALStats(t *testing.T) {
 	if len(v.Relations) == 0 || v.Relations[0].Relation != "postgres.public.orders" || v.Relations[0].sum()[2] == 0 {
 		t.Errorf("the busiest relation is not orders, with full-page images: %+v", v.Relations)
 	}
-	if text := n.Must(t, "wal", "stats"); !strings.Contains(text, "Heap") || !strings.Contains(text, "postgres.public.orders") {
-		t.Errorf("wal stats prints\n%s", text)
-	}
+	wantText(t, n.Must(t, "wal", "stats"), "Heap", "postgres.public.orders")
 }

@@ -40,8 +40,7 @@ type wikiAdmin struct {
 }
 
 func newWikiAdmin(t *testing.T) *wikiAdmin {
-	bin, err := pgtest.Fetch(t.Context(), pgtest.DefaultMajor)
-	noError(t, err)
+	bin := binOf(t, pgtest.DefaultMajor)
 	node := newNode(t)
 	scene := &accidentScene{node: node, primary: newPrimary(t), bin: bin, clones: newCloneHome(t, node).Dir}
 	a := &wikiAdmin{

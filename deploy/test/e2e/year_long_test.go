@@ -222,5 +222,3 @@ func (o *operation) logf(format string, args ...any) {
 	o.t.Helper()
 	o.t.Logf("%s %s", time.Now().Format(time.TimeOnly), fmt.Sprintf(format, args...))
 }
-
-func drawOne[T any](rng *rand.Rand, choices ...T) T { return choices[rng.IntN(len(choices))] }

@@ -59,9 +59,7 @@ func (o *operation) record() *recordedMoment {
 func (o *operation) observe() *recordedMoment {
 	m := &recordedMoment{name: o.newName("moment"), timeline: o.timeline(), digest: o.value(keptDigest)}
 	m.time = o.value("select clock_timestamp()")
-	lsn, err := o.primary.CurrentLSN(o.t.Context())
-	noError(o.t, err)
-	m.lsn = parseLSN(o.t, lsn)
+	m.lsn = position(o.t, o.primary)
 	m.since = m.lsn
 	o.moments = append(o.moments, m)
 	return m
@@ -87,7 +85,7 @@ func (o *operation) keep(m *recordedMoment) {
 	n := o.anyNode()
 	older := slices.DeleteFunc(slices.Clone(o.moments), func(m *recordedMoment) bool { return !m.kept })
 	if len(older) >= yearKeptPoints {
-		removed := drawOne(o.rng, older...)
+		removed := oneOf(o.rng, older...)
 		n.Must(o.t, "keep", "rm", removed.name, "--yes")
 		o.forget(removed)
 	}

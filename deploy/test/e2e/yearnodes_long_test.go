@@ -89,7 +89,7 @@ func (o *operation) runningNodes() []*operatedNode {
 	return slices.DeleteFunc(slices.Clone(o.nodes), (*operatedNode).exited)
 }
 
-func (o *operation) anyNode() *operatedNode { return drawOne(o.rng, o.runningNodes()...) }
+func (o *operation) anyNode() *operatedNode { return oneOf(o.rng, o.runningNodes()...) }
 
 func (o *operation) kill(nodes ...*operatedNode) {
 	for _, n := range nodes {

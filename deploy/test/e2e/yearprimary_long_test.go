@@ -44,10 +44,8 @@ func (l *steadyLoad) run(ctx context.Context) {
 }
 
 func (o *operation) startPrimary() {
-	port, err := pgtest.HoldPort("127.0.0.1") // for all servers that become the primary
-	noError(o.t, err)
-	o.t.Cleanup(port.Release)
-	o.primary = smallSegmentPrimary(o.t, port.Number, map[string]string{
+	port := freePort(o.t) // for all servers that become the primary
+	o.primary = smallSegmentPrimary(o.t, port, map[string]string{
 		"wal_keep_size": fmt.Sprint(yearKeptSegments, "MB"), "max_wal_size": "64MB", "wal_recycle": "off", "max_replication_slots": "30",
 	})
 	o.sql("update pg_database set datistemplate = false", "drop database template0", "drop database template1", // two thirds of the pages
@@ -83,7 +81,7 @@ func (o *operation) work() *recordedMoment {
 	o.sql(fmt.Sprintf("update orders set note = md5(note) where id %% 5 = %d", o.rng.IntN(5)),
 		"delete from orders where id in (select id from orders order by note limit 100)",
 		fmt.Sprintf("insert into orders (note) select md5(i || ' %d') from generate_series(1, 100) i", o.rng.Int()),
-		drawOne(o.rng, "vacuum orders", "vacuum full orders", "checkpoint",
+		oneOf(o.rng, "vacuum orders", "vacuum full orders", "checkpoint",
 			"truncate log; insert into log select * from orders order by note limit 300",
 			"drop table if exists report; create table report as select * from orders order by note limit 300"))
 	return o.record()
@@ -136,7 +134,7 @@ func (o *operation) setPrimaryBack() {
 			retained = append(retained, m)
 		}
 	}
-	m := drawOne(o.rng, retained...)
+	m := oneOf(o.rng, retained...)
 	n := o.anyNode()
 	o.restoreInPlace(n, m, o.targetOf(n, m)...)
 }
@@ -167,7 +165,7 @@ func (o *operation) jumpPrimaryClock() {
 }
 
 func (o *operation) drawClockOffset() time.Duration {
-	offset := drawOne[time.Duration](o.rng, -365, -1, 1, 365) * 24 * time.Hour
+	offset := oneOf[time.Duration](o.rng, -365, -1, 1, 365) * 24 * time.Hour
 	o.logf("the clock jumps by %s", offset)
 	return offset
 }

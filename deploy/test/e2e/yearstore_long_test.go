@@ -100,13 +100,13 @@ func (o *operation) damageObjects() {
 	o.collect() // so that few objects are garbage
 	o.work()
 	o.awaitArchive()
-	dir := drawOne(o.rng, "layers", "layers", "manifests", "wal", "root")
+	dir := oneOf(o.rng, "layers", "layers", "manifests", "wal", "root")
 	keys := o.objects(dir)
 	if o.rng.IntN(2) == 0 {
-		keys = []string{drawOne(o.rng, keys...)}
+		keys = []string{oneOf(o.rng, keys...)}
 	}
 	harm := o.bucket.Damage
-	verb := drawOne(o.rng, "damaging", "deleting")
+	verb := oneOf(o.rng, "damaging", "deleting")
 	if verb == "deleting" {
 		harm = o.bucket.Remove
 	}
