@@ -97,10 +97,8 @@ func (n *served) waitReadable(ctx context.Context, lsn pg.LSN) (statusResult, er
 		if time.Since(since) > time.Minute {
 			return st, fmt.Errorf("the node stays at %s and does not reach %s: %s, %s", at, lsn, st.Follow.State, st.Follow.Message)
 		}
-		select {
-		case <-ctx.Done():
-			return st, context.Cause(ctx)
-		case <-time.After(100 * time.Millisecond):
+		if err := retry.Sleep(ctx, 100*time.Millisecond); err != nil {
+			return st, err
 		}
 	}
 }

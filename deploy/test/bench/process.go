@@ -12,9 +12,10 @@ import (
 	"syscall"
 	"time"
 
-	"everpage/wal/process"
-
 	"golang.org/x/sys/unix"
+
+	"everpage/wal/process"
+	"everpage/wal/retry"
 )
 
 // usage is what processes have consumed.
@@ -76,10 +77,8 @@ func waitIdle(ctx context.Context, pid int, period time.Duration) error {
 	defer cancel()
 	before, err := usageOf(pid)
 	for err == nil {
-		select {
-		case <-ctx.Done():
-			return context.Cause(ctx)
-		case <-time.After(period):
+		if err := retry.Sleep(ctx, period); err != nil {
+			return err
 		}
 		var now usage
 		if now, err = usageOf(pid); err == nil && now.cpu-before.cpu < period.Seconds()/20 {

@@ -11,6 +11,7 @@ import (
 
 	"everpage/deploy/test/nodetest"
 	"everpage/deploy/test/pgtest"
+	"everpage/wal/retry"
 )
 
 // rereplicate measures how long a cluster takes to have all replicas again once a node is gone for good.
@@ -97,10 +98,8 @@ func restored(ctx context.Context, n *nodetest.Node, nodes, replicas int) (took 
 			}
 			return time.Since(since), seen, nil
 		}
-		select {
-		case <-ctx.Done():
+		if retry.Sleep(ctx, 50*time.Millisecond) != nil {
 			return 0, seen, fmt.Errorf("%d of %d replicas are there, %d on their way: %w", full, replicas, joining, context.Cause(ctx))
-		case <-time.After(50 * time.Millisecond):
 		}
 	}
 }

@@ -16,6 +16,7 @@ import (
 	"everpage/deploy/test/nodetest"
 	"everpage/wal"
 	"everpage/wal/pg"
+	"everpage/wal/retry"
 )
 
 // This file has what only the large cluster needs: its nodes share an archive, and most of them have no slot.
@@ -78,7 +79,7 @@ func (r *run) checkArchive(ctx context.Context) (records int, err error) {
 			defer src.Close()
 			return readRecords(src, wal.ReaderOptions{SegmentSize: id.SegmentSize, SystemID: id.SystemID, History: &history}, first, control.CheckPoint)
 		}
-		if r.pause(ctx, time.Second) != nil {
+		if retry.Sleep(ctx, time.Second) != nil {
 			return 0, fmt.Errorf("it is complete only up to %s, and the primary stopped at %s", end, control.CheckPoint)
 		}
 	}

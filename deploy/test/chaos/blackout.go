@@ -9,6 +9,7 @@ import (
 	"everpage/deploy/test/nodetest"
 	"everpage/pageapi"
 	"everpage/wal/pg"
+	"everpage/wal/retry"
 )
 
 // blackout kills the primary and every node, and starts the nodes without the primary: every byte below any flush LSN that one of them ever sent is to be
@@ -24,12 +25,12 @@ func (r *run) blackout(ctx context.Context) error {
 	}
 	for _, i := range r.random.Perm(r.o.nodes) {
 		r.cluster.Nodes[i].Kill9()
-		if err := r.pause(ctx, r.between(0, 300)); err != nil {
+		if err := retry.Sleep(ctx, r.between(0, 300)); err != nil {
 			return err
 		}
 	}
 	flushed := pg.LSN(r.load.flushed.Load())
-	if err := r.pause(ctx, r.between(0, 1000)); err != nil {
+	if err := retry.Sleep(ctx, r.between(0, 1000)); err != nil {
 		return err
 	}
 	for _, i := range r.random.Perm(r.o.nodes) {
@@ -47,15 +48,12 @@ func (r *run) blackout(ctx context.Context) error {
 func (r *run) told(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
-	for {
-		if r.load.flushed.Load() != 0 {
-			return nil
-		}
-		if ctx.Err() != nil {
+	for r.load.flushed.Load() == 0 {
+		if retry.Sleep(ctx, 50*time.Millisecond) != nil {
 			return errors.New("no node has told the primary of anything that it flushed")
 		}
-		breathe(ctx)
 	}
+	return nil
 }
 
 // readableTo waits until each node by itself answers at an LSN.
@@ -73,7 +71,7 @@ func (r *run) readableTo(ctx context.Context, at pg.LSN) error {
 			if _, err = c.Pages(ctx, pageapi.Position{Branch: r.branch, LSN: at}, fork, []pg.BlockNumber{0}, page); err == nil {
 				break
 			}
-			if r.pause(ctx, 100*time.Millisecond) != nil {
+			if retry.Sleep(ctx, 100*time.Millisecond) != nil {
 				err = fmt.Errorf("without the primary node%d does not answer at %s, which a node had said it flushed: %w", i+1, at, err)
 				break
 			}

@@ -8,6 +8,8 @@ import (
 	"path/filepath"
 	"syscall"
 	"time"
+
+	"everpage/wal/retry"
 )
 
 // faults are the kinds: each injects one, and heals it.
@@ -60,7 +62,7 @@ func (r *run) kill(ctx context.Context) error { return r.killSome(ctx, r.victim(
 func (r *run) killSome(ctx context.Context, nodes ...int) error {
 	for _, i := range nodes {
 		r.cluster.Nodes[i].Kill9()
-		if err := r.pause(ctx, r.between(200, 4000)); err != nil {
+		if err := retry.Sleep(ctx, r.between(200, 4000)); err != nil {
 			return err
 		}
 	}
@@ -78,7 +80,7 @@ func (r *run) stopped(ctx context.Context) error {
 	if err := n.Signal(syscall.SIGSTOP); err != nil {
 		return err
 	}
-	err := r.pause(ctx, r.between(6000, 12000))
+	err := retry.Sleep(ctx, r.between(6000, 12000))
 	return errors.Join(err, n.Signal(syscall.SIGCONT))
 }
 
@@ -89,7 +91,7 @@ func (r *run) cut(ctx context.Context, in, out string) error {
 		return err
 	}
 	// The primary and the clients have one address: their connections are told apart by the primary's port.
-	err := r.pause(ctx, r.between(2000, 9000))
+	err := retry.Sleep(ctx, r.between(2000, 9000))
 	return errors.Join(err, r.net.Heal(context.WithoutCancel(ctx), v))
 }
 
@@ -110,14 +112,14 @@ func (r *run) fullDisk(ctx context.Context) error {
 	if !errors.Is(err, syscall.ENOSPC) {
 		return errors.Join(err, f.Close())
 	}
-	err = r.pause(ctx, r.between(2000, 6000))
+	err = retry.Sleep(ctx, r.between(2000, 6000))
 	return errors.Join(err, f.Close(), os.Remove(ballast))
 }
 
 // slowDisk has every write and every fsync of one node take as long as on a disk that is about to fail.
 func (r *run) slowDisk(ctx context.Context) error {
 	r.disk.delay.Store(int64(r.between(100, 1000)))
-	err := r.pause(ctx, r.between(3000, 8000))
+	err := retry.Sleep(ctx, r.between(3000, 8000))
 	r.disk.delay.Store(0)
 	return err
 }
@@ -137,7 +139,7 @@ func (r *run) wipe(ctx context.Context) error {
 			return err
 		}
 	}
-	if err := r.pause(ctx, r.between(500, 3000)); err != nil {
+	if err := retry.Sleep(ctx, r.between(500, 3000)); err != nil {
 		return err
 	}
 	other := r.cluster.Nodes[(v+1)%nodeCount]
@@ -165,7 +167,7 @@ func (r *run) killPrimary(ctx context.Context) error {
 	if err := r.primary.Kill9(ctx); err != nil {
 		return err
 	}
-	if err := r.pause(ctx, r.between(200, 3000)); err != nil {
+	if err := retry.Sleep(ctx, r.between(200, 3000)); err != nil {
 		return err
 	}
 	return r.primary.StartAgain(ctx)
@@ -208,11 +210,11 @@ func (r *run) leaderInMove(ctx context.Context) error {
 	for i, m := range members {
 		if m.Leader {
 			n := r.cluster.Nodes[i]
-			if err := r.pause(ctx, time.Duration(r.random.IntN(150))*time.Millisecond); err != nil {
+			if err := retry.Sleep(ctx, time.Duration(r.random.IntN(150))*time.Millisecond); err != nil {
 				return err
 			}
 			n.Kill9()
-			if err := r.pause(ctx, r.between(200, 4000)); err != nil {
+			if err := retry.Sleep(ctx, r.between(200, 4000)); err != nil {
 				return err
 			}
 			return n.StartAgain(ctx)

@@ -12,6 +12,8 @@ import (
 	"google.golang.org/grpc/credentials/insecure"
 
 	"everpage/deploy/test/nodetest"
+	"everpage/wal/retry"
+
 	pb "everpage/pageapi/pagepb/everpage/v1"
 )
 
@@ -78,10 +80,7 @@ func (h *history) reserve(ctx context.Context, client int, admin pb.AdminService
 			h.operations = append(h.operations, porcupine.Operation{ClientId: client, Call: int64(called), Output: r.Timeline, Return: int64(time.Since(h.began))})
 			h.mu.Unlock()
 		}
-		select {
-		case <-ctx.Done():
-		case <-time.After(historyEvery):
-		}
+		_ = retry.Sleep(ctx, historyEvery) // the loop ends with ctx
 	}
 }
 
@@ -128,10 +127,7 @@ func (h *history) observe(ctx context.Context, address string, admin pb.AdminSer
 			newest = 0
 			clear(epochs)
 		}
-		select {
-		case <-ctx.Done():
-		case <-time.After(historyEvery):
-		}
+		_ = retry.Sleep(ctx, historyEvery) // the loop ends with ctx
 	}
 }
 

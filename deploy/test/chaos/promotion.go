@@ -7,6 +7,8 @@ import (
 	"os"
 	"path/filepath"
 	"time"
+
+	"everpage/wal/retry"
 )
 
 // promote kills the primary for good and promotes a standby, which replicates asynchronously: it may not have all that the nodes have acknowledged.
@@ -27,7 +29,7 @@ func (r *run) promote(ctx context.Context) (err error) {
 	if res := r.cluster.Nodes[r.victim()].Run(ctx, "attach", both, "--wait", "--quiet"); res.Code != 0 {
 		return fmt.Errorf("attach: exit code %d: %s", res.Code, res.Stderr)
 	}
-	if err := r.pause(ctx, r.between(300, 2000)); err != nil {
+	if err := retry.Sleep(ctx, r.between(300, 2000)); err != nil {
 		return err
 	}
 	old := r.primary
@@ -35,7 +37,7 @@ func (r *run) promote(ctx context.Context) (err error) {
 		return err
 	}
 	r.load.Stop()
-	if err := r.pause(ctx, r.between(0, 2000)); err != nil {
+	if err := retry.Sleep(ctx, r.between(0, 2000)); err != nil {
 		return err
 	}
 	if _, err := standby.SQL(ctx, "postgres", "select pg_promote()"); err != nil {
@@ -75,10 +77,8 @@ func (r *run) onNewBranch(ctx context.Context) error {
 			if err == nil && is != was {
 				break
 			}
-			select {
-			case <-ctx.Done():
+			if retry.Sleep(ctx, 100*time.Millisecond) != nil {
 				return fmt.Errorf("main stays lineage %d after a promotion: %+v, error %v", was, info, err)
-			case <-time.After(100 * time.Millisecond):
 			}
 		}
 	}

@@ -11,6 +11,7 @@ import (
 	"everpage/deploy/test/nodetest"
 	"everpage/pageapi"
 	"everpage/wal/pg"
+	"everpage/wal/retry"
 )
 
 // pageAt is a page of a branch at an LSN.
@@ -84,7 +85,7 @@ func (r *readers) loop(ctx context.Context, random *rand.Rand) {
 		what, ok := r.draw(random)
 		if !ok {
 			last = time.Now()
-			breathe(ctx)
+			_ = retry.Sleep(ctx, 50*time.Millisecond) // the loop ends with ctx
 			continue
 		}
 		if !r.still.TryRLock() {
@@ -107,10 +108,7 @@ func (r *readers) loop(ctx context.Context, random *rand.Rand) {
 			last = now
 		}
 		r.judge(what, page, absent, err)
-		select { // leave the machine to those that are under test
-		case <-ctx.Done():
-		case <-time.After(2 * time.Millisecond):
-		}
+		_ = retry.Sleep(ctx, 2*time.Millisecond) // leave the machine to those that are under test
 	}
 }
 
@@ -162,11 +160,4 @@ func (r *readers) tally() tally {
 	t := tally{r.read, r.compared, r.errors, r.wrong, r.longest}
 	r.read, r.compared, r.errors, r.wrong, r.longest = 0, 0, nil, nil, 0
 	return t
-}
-
-func breathe(ctx context.Context) {
-	select {
-	case <-ctx.Done():
-	case <-time.After(50 * time.Millisecond):
-	}
 }

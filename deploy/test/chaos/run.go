@@ -20,6 +20,7 @@ import (
 	"everpage/deploy/test/pgtest"
 	"everpage/pageapi"
 	"everpage/wal/pg"
+	"everpage/wal/retry"
 )
 
 // options say what is injected.
@@ -293,7 +294,7 @@ func (r *run) one(ctx context.Context, kind string) (out outcome) {
 	r.ledger.ResetGap()
 	inject := faults[kind]
 	for range r.o.injections {
-		err := r.pause(ctx, r.between(300, 1500))
+		err := retry.Sleep(ctx, r.between(300, 1500))
 		if err == nil {
 			err = inject(r, ctx)
 		}
@@ -330,15 +331,6 @@ func (r *run) logs() string {
 
 func (r *run) between(from, to int) time.Duration {
 	return time.Duration(from+r.random.IntN(to-from)) * time.Millisecond
-}
-
-func (r *run) pause(ctx context.Context, d time.Duration) error {
-	select {
-	case <-ctx.Done():
-		return context.Cause(ctx)
-	case <-time.After(d): // the random moment, no waiting for a condition
-		return nil
-	}
 }
 
 // settled waits until all nodes have all shards again, follow, and answer for what the primary has by now; the readers read there from then on.
@@ -387,10 +379,8 @@ func (r *run) awaitReadable(ctx context.Context, want pg.LSN) error {
 				return nil
 			}
 		}
-		select {
-		case <-ctx.Done():
+		if retry.Sleep(ctx, 50*time.Millisecond) != nil {
 			return fmt.Errorf("nodes do not reach %s: %+v; the last request's error: %v", want, behind, err)
-		case <-time.After(50 * time.Millisecond):
 		}
 	}
 }

@@ -19,6 +19,7 @@ import (
 	"everpage/deploy/test/nodetest"
 	"everpage/deploy/test/pgtest"
 	"everpage/wal/pg"
+	"everpage/wal/retry"
 )
 
 // Options say how much is killed.
@@ -136,10 +137,8 @@ func (r *run) wait(ctx context.Context, what string, ok func(f nodetest.Follow) 
 		if time.Now().After(end) {
 			return fmt.Errorf("waiting until %s: not within %s; status %+v, error %v; log:\n%s", what, patience, f, err, r.node.Log())
 		}
-		select {
-		case <-ctx.Done():
-			return context.Cause(ctx)
-		case <-time.After(10 * time.Millisecond):
+		if err := retry.Sleep(ctx, 10*time.Millisecond); err != nil {
+			return err
 		}
 	}
 }
@@ -180,17 +179,8 @@ func (r *run) killImport(ctx context.Context) error {
 	return errors.Join(err, r.sound(ctx))
 }
 
-func (r *run) pause(ctx context.Context, d time.Duration) error {
-	select {
-	case <-ctx.Done():
-		return context.Cause(ctx)
-	case <-time.After(d): // the random moment, no waiting for a condition
-		return nil
-	}
-}
-
 func (r *run) killNode(ctx context.Context, when string, after time.Duration) error {
-	if err := r.pause(ctx, after); err != nil {
+	if err := retry.Sleep(ctx, after); err != nil {
 		return err
 	}
 	r.node.Kill9()
@@ -240,7 +230,7 @@ func (r *run) nodeBlow(ctx context.Context) error {
 	if err := r.killNode(ctx, "under load", r.delay()); err != nil {
 		return err
 	}
-	if err := r.pause(ctx, r.delay()); err != nil {
+	if err := retry.Sleep(ctx, r.delay()); err != nil {
 		return err
 	}
 	if err := r.node.StartAgain(ctx); err != nil {
@@ -257,7 +247,7 @@ func (r *run) nodeBlow(ctx context.Context) error {
 
 func (r *run) primaryBlow(ctx context.Context) error {
 	d := r.delay()
-	if err := r.pause(ctx, d); err != nil {
+	if err := retry.Sleep(ctx, d); err != nil {
 		return err
 	}
 	if err := r.primary.Kill9(ctx); err != nil {
@@ -271,7 +261,7 @@ func (r *run) primaryBlow(ctx context.Context) error {
 // bothBlow kills both, in random order. The node comes back alone and must have every commit that a client saw return.
 func (r *run) bothBlow(ctx context.Context) error {
 	d := r.delay()
-	if err := r.pause(ctx, d); err != nil {
+	if err := retry.Sleep(ctx, d); err != nil {
 		return err
 	}
 	if r.random.IntN(2) == 0 {

@@ -14,6 +14,7 @@ import (
 	"everpage/deploy/test/internal/ledger"
 	"everpage/deploy/test/pgtest"
 	"everpage/pageapi"
+	"everpage/wal/retry"
 )
 
 // prepare makes the tables of the load.
@@ -110,10 +111,8 @@ func (r *run) acknowledged(ctx context.Context) error {
 			r.o.Logf("%d acknowledged commits are there", len(want))
 			return nil
 		}
-		select {
-		case <-ctx.Done():
+		if retry.Sleep(ctx, 100*time.Millisecond) != nil {
 			return fmt.Errorf("%d of %d acknowledged commits are missing, error %v; log:\n%s", missing, len(want), err, r.node.Log())
-		case <-time.After(100 * time.Millisecond):
 		}
 	}
 }

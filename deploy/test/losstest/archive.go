@@ -12,6 +12,7 @@ import (
 	"everpage/deploy/test/pgtest"
 	"everpage/wal"
 	"everpage/wal/pg"
+	"everpage/wal/retry"
 	"everpage/wal/waldump"
 )
 
@@ -37,10 +38,7 @@ func startArchive(ctx context.Context, s *pgtest.Server, dir string) (*independe
 	a.done.Go(func() {
 		for ctx.Err() == nil {
 			_, _ = s.Client(ctx, "pg_receivewal", "--slot", "independent", "-D", a.wal) // ends when it is told to, or when the primary goes
-			select {
-			case <-ctx.Done():
-			case <-time.After(100 * time.Millisecond):
-			}
+			_ = retry.Sleep(ctx, 100*time.Millisecond)                                  // the loop ends with ctx
 		}
 	})
 	if err := s.Basebackup(ctx, a.base); err != nil {
@@ -78,10 +76,8 @@ func (a *independent) sealed(ctx context.Context) error {
 		if _, err := os.Stat(filepath.Join(a.wal, name)); err == nil {
 			return a.readable()
 		}
-		select {
-		case <-ctx.Done():
+		if retry.Sleep(ctx, 50*time.Millisecond) != nil {
 			return fmt.Errorf("pg_receivewal has no whole segment %s: %w", name, ctx.Err())
-		case <-time.After(50 * time.Millisecond):
 		}
 	}
 }

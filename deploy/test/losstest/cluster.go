@@ -16,6 +16,7 @@ import (
 	"everpage/pageapi"
 	"everpage/wal"
 	"everpage/wal/pg"
+	"everpage/wal/retry"
 )
 
 // leads is the node that archives. On a busy machine there may be none for a moment.
@@ -29,10 +30,8 @@ func (x *run) leads(ctx context.Context) (*nodetest.Node, error) {
 				return x.cluster.Nodes[i], nil
 			}
 		}
-		select {
-		case <-ctx.Done():
+		if retry.Sleep(ctx, 100*time.Millisecond) != nil {
 			return nil, fmt.Errorf("no node leads: %+v, error %w", list, errors.Join(err, ctx.Err()))
-		case <-time.After(100 * time.Millisecond):
 		}
 	}
 }
@@ -93,10 +92,8 @@ func (x *run) evened(ctx context.Context) (pg.LSN, error) {
 		if err == nil && len(list) == len(x.cluster.Nodes) && !slices.ContainsFunc(list, func(m nodetest.Member) bool { return m.Durable != list[0].Durable }) {
 			return list[0].Durable, nil
 		}
-		select {
-		case <-ctx.Done():
+		if retry.Sleep(ctx, 100*time.Millisecond) != nil {
 			return 0, fmt.Errorf("the nodes don't have the same WAL: %+v, error %w", list, errors.Join(err, ctx.Err()))
-		case <-time.After(100 * time.Millisecond):
 		}
 	}
 }
@@ -128,10 +125,8 @@ func (x *run) cutOff(ctx context.Context) error {
 			return err
 		}
 		x.s3.Kill()
-		select {
-		case <-ctx.Done():
-			return ctx.Err()
-		case <-time.After(x.o.Load / 4):
+		if err := retry.Sleep(ctx, x.o.Load/4); err != nil {
+			return err
 		}
 		now, err := x.leads(ctx)
 		if err != nil {

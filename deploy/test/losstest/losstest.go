@@ -18,6 +18,7 @@ import (
 	"everpage/deploy/test/restoretest"
 	"everpage/deploy/test/s3test"
 	"everpage/wal/pg"
+	"everpage/wal/retry"
 )
 
 // Options say how much is made, and how much of it is held against what was recorded.
@@ -186,18 +187,14 @@ func (x *run) caughtUp(ctx context.Context) (pg.LSN, error) {
 
 // record makes load and then notes the digests of all pages at random LSNs, where records end.
 func (x *run) record(ctx context.Context) error {
-	select {
-	case <-ctx.Done():
-		return ctx.Err()
-	case <-time.After(x.o.Load):
+	if err := retry.Sleep(ctx, x.o.Load); err != nil {
+		return err
 	}
 	if r := x.cluster.Nodes[0].Run(ctx, "backup", "now"); r.Code != 0 {
 		return fmt.Errorf("backup now: %s", r.Stderr)
 	}
-	select { // and some that comes back from WAL at first
-	case <-ctx.Done():
-		return ctx.Err()
-	case <-time.After(x.o.Load / 4):
+	if err := retry.Sleep(ctx, x.o.Load/4); err != nil { // and some that comes back from WAL at first
+		return err
 	}
 	if err := x.archive.sealed(ctx); err != nil {
 		return err

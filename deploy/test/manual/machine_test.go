@@ -13,6 +13,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"everpage/wal/retry"
 )
 
 // addresses are those of /etc/hosts in testdata/machine.sh. The machine s3 also holds the bridge that joins them.
@@ -177,10 +179,8 @@ func eventually(ctx context.Context, try func() error) error {
 		if err == nil {
 			return nil
 		}
-		select {
-		case <-ctx.Done():
+		if retry.Sleep(ctx, 250*time.Millisecond) != nil {
 			return err
-		case <-time.After(250 * time.Millisecond):
 		}
 	}
 }

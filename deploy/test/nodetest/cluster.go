@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"everpage/wal/pg"
+	"everpage/wal/retry"
 )
 
 // Cluster is several nodes that know each other, named node1, node2 and so on.
@@ -96,10 +97,8 @@ func (c *Cluster) Settled(ctx context.Context, replicas int) error {
 		if problem == nil || !expired(ctx) { // a request that the deadline has cut off says nothing about the cluster
 			problem = err
 		}
-		select {
-		case <-ctx.Done():
+		if retry.Sleep(ctx, 100*time.Millisecond) != nil {
 			return fmt.Errorf("the cluster does not settle: %w: %w", problem, context.Cause(ctx))
-		case <-time.After(100 * time.Millisecond):
 		}
 	}
 }
@@ -137,10 +136,8 @@ func (n *Node) NewLeader(ctx context.Context, lost string) error {
 		if err == nil && slices.ContainsFunc(list, func(m Member) bool { return m.Leader && m.Name != lost }) {
 			return nil
 		}
-		select {
-		case <-ctx.Done():
+		if retry.Sleep(ctx, 100*time.Millisecond) != nil {
 			return fmt.Errorf("there is no new leader: %+v, error %v: %w", list, err, context.Cause(ctx))
-		case <-time.After(100 * time.Millisecond):
 		}
 	}
 }
@@ -158,10 +155,8 @@ func (c *Cluster) Readable(ctx context.Context, at pg.LSN) error {
 		if err == nil && behind == "" && len(list) == len(c.Nodes) {
 			return nil
 		}
-		select {
-		case <-ctx.Done():
+		if retry.Sleep(ctx, 100*time.Millisecond) != nil {
 			return fmt.Errorf("not all nodes read at %s: %s, error %v: %w", at, behind, err, context.Cause(ctx))
-		case <-time.After(100 * time.Millisecond):
 		}
 	}
 }

@@ -5,7 +5,7 @@ package pgtest
 import (
 	"fmt"
 	"maps"
-	"sort"
+	"slices"
 	"strings"
 	"time"
 )
@@ -118,7 +118,7 @@ func Merge(settings ...map[string]string) map[string]string {
 // conf returns settings as the lines of a configuration file, sorted.
 func conf(settings map[string]string) string {
 	var b strings.Builder
-	for _, name := range sortedKeys(settings) {
+	for _, name := range slices.Sorted(maps.Keys(settings)) {
 		fmt.Fprintf(&b, "%s = '%s'\n", name, strings.ReplaceAll(settings[name], "'", "''"))
 	}
 	return b.String()
@@ -127,17 +127,8 @@ func conf(settings map[string]string) string {
 // arguments returns settings as command-line arguments of a server, sorted.
 func arguments(settings map[string]string) []string {
 	var args []string
-	for _, name := range sortedKeys(settings) {
+	for _, name := range slices.Sorted(maps.Keys(settings)) {
 		args = append(args, "-c", name+"="+settings[name])
 	}
 	return args
-}
-
-func sortedKeys(m map[string]string) []string {
-	keys := make([]string, 0, len(m))
-	for k := range m {
-		keys = append(keys, k)
-	}
-	sort.Strings(keys)
-	return keys
 }

@@ -8,7 +8,6 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"sort"
 	"strings"
 )
 
@@ -194,7 +193,7 @@ func (s *Server) KeepWAL(dst string) error {
 			continue
 		}
 		fresh := filepath.Join(dst, "."+name+".new")
-		if err := errors.Join(removeIfExists(fresh), copyFile(filepath.Join(s.WALDir(), name), fresh)); err != nil {
+		if err := errors.Join(os.RemoveAll(fresh), copyFile(filepath.Join(s.WALDir(), name), fresh)); err != nil {
 			return fmt.Errorf("keep WAL: %w", err)
 		}
 		if err := os.Rename(fresh, filepath.Join(dst, name)); err != nil {
@@ -227,13 +226,6 @@ func (s *Server) MoveWAL(dst string) error {
 	return s.KeepWAL(dst)
 }
 
-func removeIfExists(path string) error {
-	if err := os.Remove(path); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return err
-	}
-	return nil
-}
-
 // isSegment tells whether a file's name is that of a WAL segment: 24 upper-case hexadecimal digits.
 func isSegment(name string) bool {
 	return len(name) == 24 && strings.Trim(name, "0123456789ABCDEF") == ""
@@ -251,6 +243,5 @@ func Segments(dir string) ([]string, error) {
 			names = append(names, e.Name())
 		}
 	}
-	sort.Strings(names)
 	return names, nil
 }

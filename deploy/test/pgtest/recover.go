@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"sort"
+	"slices"
 
 	"golang.org/x/sys/unix"
 )
@@ -89,9 +89,7 @@ func (s *Server) recoverTo(ctx context.Context, r Recovery) error {
 
 // takeLocations empties tablespace locations and keeps other servers off them until Close.
 func (s *Server) takeLocations(ctx context.Context, locations []string) error {
-	locations = append([]string(nil), locations...)
-	sort.Strings(locations) // in one order, so that two servers never wait for each other
-	for _, dir := range locations {
+	for _, dir := range slices.Sorted(slices.Values(locations)) { // in one order, so that two servers never wait for each other
 		f, err := os.OpenFile(filepath.Clean(dir)+".lock", os.O_CREATE|os.O_RDWR, 0o600)
 		if err != nil {
 			return fmt.Errorf("tablespace location: %w", err)

@@ -3,8 +3,10 @@ package pgtest
 import (
 	"context"
 	"fmt"
+	"maps"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 )
@@ -40,7 +42,7 @@ func (s *Server) Pgbench(ctx context.Context, args ...string) (string, error) {
 // without headers.
 func (s *Server) Psql(ctx context.Context, db, script string, vars map[string]string) (string, error) {
 	args := []string{"-X", "-q", "-A", "-t", "-v", "ON_ERROR_STOP=1"}
-	for _, name := range sortedKeys(vars) {
+	for _, name := range slices.Sorted(maps.Keys(vars)) {
 		args = append(args, "-v", name+"="+vars[name])
 	}
 	return s.client(ctx, script, "psql", append(args, "-d", db, "-f", "-")...)

@@ -13,6 +13,7 @@ import (
 	"everpage/deploy/test/nodetest"
 	"everpage/deploy/test/pgtest"
 	"everpage/wal/pg"
+	"everpage/wal/retry"
 )
 
 // checkedClone is the name of the clone that is checked.
@@ -118,10 +119,8 @@ func killed(ctx context.Context, s *pgtest.Server) error {
 		if err == nil && started != old[1][0] {
 			break
 		}
-		select {
-		case <-ctx.Done():
+		if retry.Sleep(ctx, 50*time.Millisecond) != nil {
 			return errors.Join(errors.New("the clone has no new server a minute after its server was killed"), err)
-		case <-time.After(50 * time.Millisecond):
 		}
 	}
 	if rows, err := s.SQL(ctx, "postgres", "select a from committed", "drop table committed"); err != nil || len(rows) != 1 {

@@ -2,6 +2,7 @@
 package restoretest
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -16,6 +17,7 @@ import (
 	"everpage/deploy/test/workload"
 	"everpage/wal"
 	"everpage/wal/pg"
+	"everpage/wal/retry"
 	"everpage/wal/waldump"
 )
 
@@ -42,10 +44,7 @@ type History struct {
 // Make starts a primary and a node in dir, attaches, takes a base backup for the stock servers and runs the mixed workload to its end. The caller
 // must Close the history.
 func Make(ctx context.Context, dir string, o Options) (*History, error) {
-	h := &History{dir: dir, base: filepath.Join(dir, "base"), wal: filepath.Join(dir, "wal"), major: o.Major}
-	if h.major == 0 {
-		h.major = pgtest.DefaultMajor
-	}
+	h := &History{dir: dir, base: filepath.Join(dir, "base"), wal: filepath.Join(dir, "wal"), major: cmp.Or(o.Major, pgtest.DefaultMajor)}
 	if err := h.make(ctx, o); err != nil {
 		h.Close()
 		return nil, err
@@ -127,8 +126,6 @@ const readableTimeout = 3 * time.Minute
 func WaitReadable(ctx context.Context, n *nodetest.Node, at pg.LSN) error {
 	ctx, cancel := context.WithTimeout(ctx, readableTimeout)
 	defer cancel()
-	tick := time.NewTicker(100 * time.Millisecond)
-	defer tick.Stop()
 	for {
 		st, err := n.Status(ctx)
 		if err != nil {
@@ -137,10 +134,8 @@ func WaitReadable(ctx context.Context, n *nodetest.Node, at pg.LSN) error {
 		if readable, err := pg.ParseLSN(st.Readable); err == nil && readable >= at {
 			return nil
 		}
-		select {
-		case <-ctx.Done():
-			return fmt.Errorf("wait until %s is readable: %w; status: %+v", at, ctx.Err(), st)
-		case <-tick.C:
+		if err := retry.Sleep(ctx, 100*time.Millisecond); err != nil {
+			return fmt.Errorf("wait until %s is readable: %w; status: %+v", at, err, st)
 		}
 	}
 }

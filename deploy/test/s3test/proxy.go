@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"everpage/deploy/test/pgtest"
+	"everpage/wal/retry"
 )
 
 // Fault is what happens to one request on its way. The zero Fault is none.
@@ -112,14 +113,8 @@ func (p *Proxy) serve(w http.ResponseWriter, r *http.Request, pass http.Handler)
 		p.faults++
 	}
 	p.mu.Unlock()
-	if f.Delay > 0 {
-		t := time.NewTimer(f.Delay)
-		defer t.Stop()
-		select {
-		case <-t.C:
-		case <-r.Context().Done():
-			return
-		}
+	if f.Delay > 0 && retry.Sleep(r.Context(), f.Delay) != nil {
+		return
 	}
 	switch {
 	case f.Reset:

@@ -2,7 +2,6 @@ package sim
 
 import (
 	"context"
-	"io"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -102,12 +101,7 @@ func copyObjects(ctx context.Context, to, from *storetest.Memory) error {
 		return err
 	}
 	return from.List(ctx, "", func(object store.Info) error {
-		reader, err := from.Get(ctx, object.Name, 0, -1)
-		if err != nil {
-			return err
-		}
-		defer reader.Close()
-		body, err := io.ReadAll(reader)
+		body, err := store.ReadAll(ctx, from, object.Name, 0, -1)
 		if err != nil {
 			return err
 		}

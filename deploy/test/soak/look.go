@@ -14,6 +14,7 @@ import (
 	"everpage/deploy/test/restoretest"
 	"everpage/pageapi"
 	"everpage/wal/pg"
+	"everpage/wal/retry"
 )
 
 // mark is an LSN, and what some pages were then, as they were read when it was new.
@@ -161,10 +162,8 @@ func (s *soaking) leaves(ctx context.Context, at pg.LSN) bool {
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
 	for !s.left(ctx, at) {
-		select {
-		case <-ctx.Done():
+		if retry.Sleep(ctx, 100*time.Millisecond) != nil {
 			return false
-		case <-time.After(100 * time.Millisecond):
 		}
 	}
 	return true
@@ -280,10 +279,8 @@ func (s *soaking) swept(ctx context.Context) error {
 			s.result.swept = x.left
 			return err
 		}
-		select {
-		case <-ctx.Done():
+		if retry.Sleep(ctx, s.grace()) != nil {
 			return fmt.Errorf("what no manifest names stays in the store: gc removed %v, verify notes %v: %w", gc.Objects, verify.Notes, errors.Join(err, context.Cause(ctx)))
-		case <-time.After(s.grace()):
 		}
 	}
 }

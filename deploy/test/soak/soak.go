@@ -14,6 +14,7 @@ import (
 	"everpage/deploy/test/restoretest"
 	"everpage/pageapi"
 	"everpage/wal/pg"
+	"everpage/wal/retry"
 )
 
 type options struct {
@@ -142,10 +143,8 @@ func (s *soaking) awaitFirstUpload(ctx context.Context) error {
 		if err == nil {
 			return nil
 		}
-		select {
-		case <-ctx.Done():
+		if retry.Sleep(ctx, s.grace()) != nil {
 			return fmt.Errorf("the base backup was not uploaded: %w\nlog of the node:\n%s", err, s.node.Log())
-		case <-time.After(s.grace()):
 		}
 	}
 }

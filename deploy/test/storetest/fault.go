@@ -1,12 +1,15 @@
 package storetest
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"io"
+	"testing/iotest"
 	"time"
 
 	"everpage/backup/store"
+	"everpage/wal/retry"
 )
 
 // Fault describes the failure to inject into one call. The zero value injects none.
@@ -30,14 +33,8 @@ var ErrInjected = errors.New("injected fault")
 
 func (f *Faulty) before(ctx context.Context, op, name string) (Fault, error) {
 	fault := f.Decide(op, name)
-	if fault.Delay > 0 {
-		t := time.NewTimer(fault.Delay)
-		defer t.Stop()
-		select {
-		case <-t.C:
-		case <-ctx.Done():
-			return fault, &store.Error{Op: op, Name: name, Err: ctx.Err()}
-		}
+	if fault.Delay > 0 && retry.Sleep(ctx, fault.Delay) != nil {
+		return fault, &store.Error{Op: op, Name: name, Err: ctx.Err()}
 	}
 	return fault, fault.Err
 }
@@ -69,35 +66,16 @@ func (f *Faulty) Get(ctx context.Context, name string, offset, length int64) (io
 	if err != nil {
 		return nil, err
 	}
-	body := &faultyBody{rest: b, name: name}
+	end := io.EOF
 	if fault.Truncate {
-		body.rest, body.short = b[:len(b)/2], true
+		b = b[:len(b)/2]
+		end = &store.Error{Op: "get", Name: name, Kind: store.ErrTruncated, Err: ErrInjected}
 	}
-	if fault.Flip && len(body.rest) > 0 {
-		body.rest[len(body.rest)/2] ^= 0x10
+	if fault.Flip && len(b) > 0 {
+		b[len(b)/2] ^= 0x10
 	}
-	return body, nil
+	return io.NopCloser(io.MultiReader(bytes.NewReader(b), iotest.ErrReader(end))), nil
 }
-
-type faultyBody struct {
-	rest  []byte
-	name  string
-	short bool
-}
-
-func (b *faultyBody) Read(p []byte) (int, error) {
-	if len(b.rest) == 0 {
-		if b.short {
-			return 0, &store.Error{Op: "get", Name: b.name, Kind: store.ErrTruncated, Err: ErrInjected}
-		}
-		return 0, io.EOF
-	}
-	n := copy(p, b.rest)
-	b.rest = b.rest[n:]
-	return n, nil
-}
-
-func (b *faultyBody) Close() error { return nil }
 
 // Stat implements Store.
 func (f *Faulty) Stat(ctx context.Context, name string) (store.Info, error) {
