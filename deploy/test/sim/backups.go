@@ -15,15 +15,7 @@ import (
 
 // backupServiceOn is like backupService, but asks one node.
 func (s *source) backupServiceOn(m *machine, run func(context.Context, pb.BackupServiceClient) error) error {
-	client := s.w.newClient(s.name, m)
-	defer client.Close()
-	ctx, cancel := context.WithTimeout(s.w.ctx, commandTimeout)
-	defer cancel()
-	service, _, err := client.Backup(ctx)
-	if err != nil {
-		return err
-	}
-	return run(ctx, service)
+	return s.backupServiceWithin(commandTimeout, []*machine{m}, run)
 }
 
 // checkBackup requires that "everpage verify" passes on a node.

@@ -1,7 +1,5 @@
 package sim
 
-// This file has an operator's commands. Each uses a new client, as the command line does.
-
 import (
 	"cmp"
 	"context"
@@ -10,10 +8,14 @@ import (
 	"slices"
 	"time"
 
+	"google.golang.org/grpc"
 	"google.golang.org/grpc/status"
 
 	"everpage/deploy/test/sim/simpg"
 	"everpage/pageapi"
+
+	// This file has an operator's commands. Each uses a new client, as the command line does.
+
 	pb "everpage/pageapi/pagepb/everpage/v1"
 )
 
@@ -38,7 +40,11 @@ func (w *world) commandWithin(limit time.Duration, machines []*machine, source s
 }
 
 func (w *world) admin(source string, run func(context.Context, pb.AdminServiceClient) error) error {
-	return w.command(source, func(ctx context.Context, client *pageapi.Client) error {
+	return w.adminVia(w.machines, source, run)
+}
+
+func (w *world) adminVia(machines []*machine, source string, run func(context.Context, pb.AdminServiceClient) error) error {
+	return w.commandVia(machines, source, func(ctx context.Context, client *pageapi.Client) error {
 		service, _, err := client.Admin(ctx)
 		if err != nil {
 			return err
@@ -47,12 +53,30 @@ func (w *world) admin(source string, run func(context.Context, pb.AdminServiceCl
 	})
 }
 
-func (s *source) backupService(run func(context.Context, pb.BackupServiceClient) error) error {
-	return s.backupServiceWithin(commandTimeout, run)
+// adminCall is a method of the admin service, such as pb.AdminServiceClient.Status.
+type adminCall[Request, Response any] = func(pb.AdminServiceClient, context.Context, Request, ...grpc.CallOption) (Response, error)
+
+// ask is a command that consists of one call.
+func ask[Request, Response any](w *world, source string, call adminCall[Request, Response], request Request) (response Response, err error) {
+	err = w.admin(source, func(ctx context.Context, admin pb.AdminServiceClient) error {
+		response, err = call(admin, ctx, request)
+		return err
+	})
+	return response, err
 }
 
-func (s *source) backupServiceWithin(limit time.Duration, run func(context.Context, pb.BackupServiceClient) error) error {
-	return s.w.commandWithin(limit, s.w.machines, s.name, func(ctx context.Context, client *pageapi.Client) error {
+// tell is ask without the response.
+func tell[Request, Response any](w *world, source string, call adminCall[Request, Response], request Request) error {
+	_, err := ask(w, source, call, request)
+	return err
+}
+
+func (s *source) backupService(run func(context.Context, pb.BackupServiceClient) error) error {
+	return s.backupServiceWithin(commandTimeout, s.w.machines, run)
+}
+
+func (s *source) backupServiceWithin(limit time.Duration, machines []*machine, run func(context.Context, pb.BackupServiceClient) error) error {
+	return s.w.commandWithin(limit, machines, s.name, func(ctx context.Context, client *pageapi.Client) error {
 		service, _, err := client.Backup(ctx)
 		if err != nil {
 			return err
@@ -61,12 +85,8 @@ func (s *source) backupServiceWithin(limit time.Duration, run func(context.Conte
 	})
 }
 
-func (w *world) status(source string) (response *pb.StatusResponse, err error) {
-	err = w.admin(source, func(ctx context.Context, admin pb.AdminServiceClient) error {
-		response, err = admin.Status(ctx, &pb.StatusRequest{})
-		return err
-	})
-	return response, err
+func (w *world) status(source string) (*pb.StatusResponse, error) {
+	return ask(w, source, pb.AdminServiceClient.Status, &pb.StatusRequest{})
 }
 
 // leader returns the node that "everpage status" names, or the first node if it names none.
@@ -80,10 +100,7 @@ func (w *world) leader() *machine {
 }
 
 func (w *world) setNode(name, action string, force bool) error {
-	return w.admin(pageapi.DefaultSource, func(ctx context.Context, admin pb.AdminServiceClient) error {
-		_, err := admin.SetNode(ctx, &pb.SetNodeRequest{Name: name, Action: action, Force: force})
-		return err
-	})
+	return tell(w, pageapi.DefaultSource, pb.AdminServiceClient.SetNode, &pb.SetNodeRequest{Name: name, Action: action, Force: force})
 }
 
 func (w *world) drain(a *arguments) error {
@@ -102,10 +119,7 @@ func (w *world) remove(a *arguments) error {
 func (w *world) replicas(a *arguments) error {
 	request := &pb.SetClusterRequest{Key: "replicas", Value: a.next()}
 	w.unreplicated = w.unreplicated || request.Value == "1"
-	return w.admin(pageapi.DefaultSource, func(ctx context.Context, admin pb.AdminServiceClient) error {
-		_, err := admin.SetCluster(ctx, request)
-		return err
-	})
+	return tell(w, pageapi.DefaultSource, pb.AdminServiceClient.SetCluster, request)
 }
 
 func (w *world) moveShard(a *arguments) error {

@@ -111,7 +111,7 @@ func (w *world) printVerify(a *arguments) []string {
 func (s *source) verdict() string {
 	w := s.w
 	verdict := "intact"
-	w.must(s.backupServiceWithin(verifyTimeout, func(ctx context.Context, service pb.BackupServiceClient) error {
+	w.must(s.backupServiceWithin(verifyTimeout, s.w.machines, func(ctx context.Context, service pb.BackupServiceClient) error {
 		results, err := service.VerifyBackup(ctx, &pb.VerifyBackupRequest{})
 		if err != nil {
 			return err

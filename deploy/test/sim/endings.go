@@ -4,7 +4,6 @@ package sim
 // cluster that has lost its majority. heal reverts none of them.
 
 import (
-	"context"
 	"fmt"
 	"path/filepath"
 	"slices"
@@ -19,10 +18,7 @@ import (
 func (w *world) detach(a *arguments) error {
 	s := a.source()
 	s.ledger.allowGap()
-	return w.admin(s.name, func(ctx context.Context, admin pb.AdminServiceClient) error {
-		_, err := admin.Detach(ctx, &pb.DetachRequest{})
-		return err
-	})
+	return tell(w, s.name, pb.AdminServiceClient.Detach, &pb.DetachRequest{})
 }
 
 func (w *world) reattach(a *arguments) error {
@@ -31,22 +27,13 @@ func (w *world) reattach(a *arguments) error {
 	if request.NewHistory {
 		s.ledger.allowGap()
 	}
-	return w.admin(s.name, func(ctx context.Context, admin pb.AdminServiceClient) error {
-		response, err := admin.Attach(ctx, request)
-		if err == nil && !response.Recorded {
-			return fmt.Errorf("refused: %v", response.Checks)
-		}
-		return err
-	})
+	return attachError(ask(w, s.name, pb.AdminServiceClient.Attach, request))
 }
 
 func (w *world) dropHistory(a *arguments) error {
 	s, undo := a.source(), a.flag("undo")
 	request := &pb.DropHistoryRequest{Branch: uint32(a.number(a.next())), Undo: undo}
-	return w.admin(s.name, func(ctx context.Context, admin pb.AdminServiceClient) error {
-		_, err := admin.DropHistory(ctx, request)
-		return err
-	})
+	return tell(w, s.name, pb.AdminServiceClient.DropHistory, request)
 }
 
 // awaitDropped waits until a dropped lineage is no longer listed. Its commits are not owed afterwards.
@@ -79,10 +66,7 @@ func (l *ledger) release(match func(*simpg.Commit) bool) {
 
 func (w *world) removeSource(a *arguments) error {
 	request := &pb.RemoveSourceRequest{Name: a.source().name, Undo: a.flag("undo")}
-	return w.admin(pageapi.DefaultSource, func(ctx context.Context, admin pb.AdminServiceClient) error {
-		_, err := admin.RemoveSource(ctx, request)
-		return err
-	})
+	return tell(w, pageapi.DefaultSource, pb.AdminServiceClient.RemoveSource, request)
 }
 
 // awaitPurged waits until nothing is left of the source that was attached last, and takes it out of the simulation.
@@ -106,14 +90,12 @@ func (w *world) awaitPurged(*arguments) {
 }
 
 func (w *world) printSources(*arguments) []string {
+	response, err := ask(w, pageapi.DefaultSource, pb.AdminServiceClient.ListSources, &pb.ListSourcesRequest{})
+	w.must(err)
 	var listed []string
-	w.must(w.admin(pageapi.DefaultSource, func(ctx context.Context, admin pb.AdminServiceClient) error {
-		response, err := admin.ListSources(ctx, &pb.ListSourcesRequest{})
-		for _, s := range response.GetSources() {
-			listed = append(listed, s.Name+" "+s.Phase)
-		}
-		return err
-	}))
+	for _, s := range response.Sources {
+		listed = append(listed, s.Name+" "+s.Phase)
+	}
 	return []string{"sources: " + strings.Join(listed, ", ")}
 }
 

@@ -205,10 +205,7 @@ func (m *managed) checkMayFence(by *agentHost) {
 // suspendFailover is "everpage history fail-over --suspend", or with undo "--cancel".
 func (w *world) suspendFailover(a *arguments) error {
 	request := &pb.OrderFailoverRequest{Suspend: !a.flag("undo")}
-	return w.admin(a.managed().source.name, func(ctx context.Context, admin pb.AdminServiceClient) error {
-		_, err := admin.OrderFailover(ctx, request)
-		return err
-	})
+	return tell(w, a.managed().source.name, pb.AdminServiceClient.OrderFailover, request)
 }
 
 // printHolder prints the agent whose server runs.

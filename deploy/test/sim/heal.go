@@ -143,7 +143,7 @@ func (s *source) checkHealthy() error {
 		return err
 	}
 	if slices.ContainsFunc(found, func(f doctor.Fault) bool { return f.Cure == "everpage verify" }) {
-		return errors.Join(errors.New("doctor asks for verify"), s.backupServiceWithin(verifyTimeout, s.verify))
+		return errors.Join(errors.New("doctor asks for verify"), s.backupServiceWithin(verifyTimeout, s.w.machines, s.verify))
 	}
 	// A gap in the history is reported for good. The ledger decides whether it was avoidable.
 	found = slices.DeleteFunc(found, func(f doctor.Fault) bool { return strings.Contains(f.Fault, "has a gap") })
@@ -181,10 +181,7 @@ func (s *source) checkHosts(last *simpg.Commit) error {
 
 // startNewHistory is the remedy for a failover that has lost more than the current history covers.
 func (s *source) startNewHistory() error {
-	return s.w.admin(s.name, func(ctx context.Context, admin pb.AdminServiceClient) error {
-		_, err := admin.Attach(ctx, &pb.AttachRequest{Conninfo: s.primary().Conninfo(), NewHistory: true})
-		return err
-	})
+	return tell(s.w, s.name, pb.AdminServiceClient.Attach, &pb.AttachRequest{Conninfo: s.primary().Conninfo(), NewHistory: true})
 }
 
 // checkMain requires that main is on the primary's timeline, and has a backup.

@@ -60,10 +60,7 @@ func (s *source) giveUpHistory(f doctor.Fault) error {
 		return err
 	}
 	drop := func() error {
-		return s.w.admin(s.name, func(ctx context.Context, admin pb.AdminServiceClient) error {
-			_, err := admin.DropHistory(ctx, request)
-			return err
-		})
+		return tell(s.w, s.name, pb.AdminServiceClient.DropHistory, request)
 	}
 	s.lostHistory.Store(true)
 	s.ledger.removeLostPins()

@@ -53,10 +53,7 @@ func (w *world) manage(a *arguments) {
 	}
 	s.managed = m
 	m.restart()
-	w.must(w.admin(s.name, func(ctx context.Context, admin pb.AdminServiceClient) error {
-		_, err := admin.HandOver(ctx, &pb.HandOverRequest{Force: true})
-		return err
-	}))
+	w.must(tell(w, s.name, pb.AdminServiceClient.HandOver, &pb.HandOverRequest{Force: true}))
 	old := s.primary()
 	old.BeginShutdown()
 	for !old.IsDelivered() {
@@ -159,10 +156,7 @@ func (w *world) orderFailover(a *arguments) error {
 }
 
 func (m *managed) order(order *pb.FailoverOrder) error {
-	return m.source.w.admin(m.source.name, func(ctx context.Context, admin pb.AdminServiceClient) error {
-		_, err := admin.OrderFailover(ctx, &pb.OrderFailoverRequest{Order: order})
-		return err
-	})
+	return tell(m.source.w, m.source.name, pb.AdminServiceClient.OrderFailover, &pb.OrderFailoverRequest{Order: order})
 }
 
 func (m *managed) isForced(order string) bool {
@@ -262,10 +256,7 @@ func (w *world) confirmRecovery(a *arguments) error {
 		}
 	}
 	m.excuseUndeliverable()
-	return w.admin(m.source.name, func(ctx context.Context, admin pb.AdminServiceClient) error {
-		_, err := admin.ConfirmRecovery(ctx, &pb.ConfirmRecoveryRequest{})
-		return err
-	})
+	return tell(w, m.source.name, pb.AdminServiceClient.ConfirmRecovery, &pb.ConfirmRecoveryRequest{})
 }
 
 // member returns a running node of the quorum, if there is one.

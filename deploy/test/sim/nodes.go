@@ -15,8 +15,6 @@ import (
 	"sync"
 	"time"
 
-	"google.golang.org/grpc/status"
-
 	"everpage/deploy/test/sim/simpg"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal/retry"
@@ -51,15 +49,7 @@ func (w *world) fillSegments(a *arguments) {
 
 // adminOn is like admin, but asks one node.
 func (s *source) adminOn(m *machine, run func(context.Context, pb.AdminServiceClient) error) error {
-	client := s.w.newClient(s.name, m)
-	defer client.Close()
-	ctx, cancel := context.WithTimeout(s.w.ctx, commandTimeout)
-	defer cancel()
-	admin, _, err := client.Admin(ctx)
-	if err != nil {
-		return err
-	}
-	return run(ctx, admin)
+	return s.w.adminVia([]*machine{m}, s.name, run)
 }
 
 // removeTogether asks each node to remove itself, all at once. Its error does not tell which of them were refused.
@@ -76,7 +66,7 @@ func (w *world) removeTogether(a *arguments) error {
 			})
 			if err != nil {
 				m.removable.Store(false)
-				refusals[i] = errors.New(nodeNames.ReplaceAllString(status.Convert(err).Message(), "NODE"))
+				refusals[i] = errors.New(nodeNames.ReplaceAllString(err.Error(), "NODE"))
 			}
 		})
 	}
@@ -97,10 +87,7 @@ func (w *world) handOver(a *arguments) error {
 	if shard < 0 {
 		return fmt.Errorf("%s has no shard that %s lacks", from, to)
 	}
-	err := w.admin(s.name, func(ctx context.Context, admin pb.AdminServiceClient) error {
-		_, err := admin.MoveShard(ctx, &pb.MoveShardRequest{Shard: uint32(shard), From: from, To: to})
-		return err
-	})
+	err := tell(w, s.name, pb.AdminServiceClient.MoveShard, &pb.MoveShardRequest{Shard: uint32(shard), From: from, To: to})
 	if err != nil {
 		return err
 	}
@@ -115,11 +102,8 @@ func (w *world) handOver(a *arguments) error {
 
 // shardHolders returns, for each shard, the nodes that have all of it.
 func (s *source) shardHolders() (holders [][]string) {
-	var list *pb.ListShardsResponse
-	s.w.must(s.w.admin(s.name, func(ctx context.Context, admin pb.AdminServiceClient) (err error) {
-		list, err = admin.ListShards(ctx, &pb.ListShardsRequest{})
-		return err
-	}))
+	list, err := ask(s.w, s.name, pb.AdminServiceClient.ListShards, &pb.ListShardsRequest{})
+	s.w.must(err)
 	for _, shard := range list.Shards {
 		var nodes []string
 		for _, replica := range shard.Replicas {

@@ -1,7 +1,6 @@
 package sim
 
 import (
-	"context"
 	"regexp"
 
 	"everpage/cmd/doctor"
@@ -26,10 +25,7 @@ func (s *source) forgetStoppedServers(found []doctor.Fault) error {
 			if advised == nil || advised[2] != p.ip {
 				continue
 			}
-			return s.w.admin(s.name, func(ctx context.Context, admin pb.AdminServiceClient) error {
-				_, err := admin.ForgetServer(ctx, &pb.ForgetServerRequest{Address: advised[1]})
-				return err
-			})
+			return tell(s.w, s.name, pb.AdminServiceClient.ForgetServer, &pb.ForgetServerRequest{Address: advised[1]})
 		}
 	}
 	return nil

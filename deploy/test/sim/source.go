@@ -1,7 +1,6 @@
 package sim
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"strings"
@@ -55,21 +54,24 @@ func (w *world) attach(name string) {
 	p.conninfo = p.Conninfo()
 	s.servers.add(p)
 	s.current.Store(p)
-	w.await("attaching "+name, time.Minute, func() error { return w.admin(pageapi.DefaultSource, s.requestAttach) })
+	w.await("attaching "+name, time.Minute, s.requestAttach)
 	w.sources = append(w.sources, s)
 	w.background.Go(s.work)
 	w.await("importing "+name, healLimit, s.checkImported)
 	w.heal()
 }
 
-func (s *source) requestAttach(ctx context.Context, admin pb.AdminServiceClient) error {
-	var response *pb.AttachResponse
-	var err error
+func (s *source) requestAttach() error {
+	conninfo := s.primary().Conninfo()
 	if s.name == pageapi.DefaultSource {
-		response, err = admin.Attach(ctx, &pb.AttachRequest{Conninfo: s.primary().Conninfo()})
-	} else {
-		response, err = admin.AddSource(ctx, &pb.AddSourceRequest{Name: s.name, Conninfo: s.primary().Conninfo()})
+		return attachError(ask(s.w, s.name, pb.AdminServiceClient.Attach, &pb.AttachRequest{Conninfo: conninfo}))
 	}
+	request := &pb.AddSourceRequest{Name: s.name, Conninfo: conninfo}
+	return attachError(ask(s.w, pageapi.DefaultSource, pb.AdminServiceClient.AddSource, request))
+}
+
+// attachError also counts a refusal as an error.
+func attachError(response *pb.AttachResponse, err error) error {
 	if err == nil && !response.Recorded {
 		return fmt.Errorf("refused: %v", response.Checks)
 	}

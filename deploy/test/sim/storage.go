@@ -24,33 +24,27 @@ func (w *world) checkStoredData() {
 			w.await("checking "+m.name, time.Minute, func() error { return s.checkPageStore(m) })
 		}
 		if w.bucket != nil {
-			w.await("verifying the backup", time.Minute, func() error { return s.backupServiceWithin(verifyTimeout, s.verify) })
+			w.await("verifying the backup", time.Minute, func() error { return s.backupServiceWithin(verifyTimeout, s.w.machines, s.verify) })
 		}
 	}
 }
 
 func (s *source) checkPageStore(m *machine) error {
-	client := s.w.newClient(s.name, m)
-	defer client.Close()
-	ctx, cancel := context.WithTimeout(s.w.ctx, commandTimeout)
-	defer cancel()
-	admin, _, err := client.Admin(ctx)
-	if err != nil {
-		return err
-	}
-	results, err := admin.Check(ctx, &pb.CheckRequest{})
-	if err != nil {
-		return err
-	}
-	for {
-		result, err := results.Recv()
-		if err != nil || result.Done {
+	return s.adminOn(m, func(ctx context.Context, admin pb.AdminServiceClient) error {
+		results, err := admin.Check(ctx, &pb.CheckRequest{})
+		if err != nil {
 			return err
 		}
-		if result.Violation != "" {
-			s.w.failf("check of source %s on %s: %s", s.name, m.name, result.Violation)
+		for {
+			result, err := results.Recv()
+			if err != nil || result.Done {
+				return err
+			}
+			if result.Violation != "" {
+				s.w.failf("check of source %s on %s: %s", s.name, m.name, result.Violation)
+			}
 		}
-	}
+	})
 }
 
 func (s *source) verify(ctx context.Context, service pb.BackupServiceClient) error {

@@ -260,13 +260,7 @@ func (s *source) attachServer(p *server, newHistory bool) error {
 	if newHistory {
 		request.Conninfo = p.Conninfo()
 	}
-	err := s.w.admin(s.name, func(ctx context.Context, admin pb.AdminServiceClient) error {
-		response, err := admin.Attach(ctx, request)
-		if err == nil && !response.Recorded {
-			return fmt.Errorf("refused: %v", response.Checks)
-		}
-		return err
-	})
+	err := attachError(ask(s.w, s.name, pb.AdminServiceClient.Attach, request))
 	s.attachDue = err != nil
 	if err == nil && request.Conninfo == p.Conninfo() { // among several hosts, it may have found another server
 		p.followed.Store(true)

@@ -69,13 +69,12 @@ func (w *world) makeToken() {
 	}
 	w.settings.TokenFile = filepath.Join(w.dir, "token")
 	w.await("making a join token", healLimit, func() error {
-		return w.admin(pageapi.DefaultSource, func(ctx context.Context, admin pb.AdminServiceClient) error {
-			response, err := admin.MakeToken(ctx, &pb.MakeTokenRequest{Seconds: uint64(wholeScript / time.Second), Nodes: 100})
-			if err != nil {
-				return err
-			}
-			return os.WriteFile(w.settings.TokenFile, []byte(response.Token), 0o600)
-		})
+		request := &pb.MakeTokenRequest{Seconds: uint64(wholeScript / time.Second), Nodes: 100}
+		response, err := ask(w, pageapi.DefaultSource, pb.AdminServiceClient.MakeToken, request)
+		if err != nil {
+			return err
+		}
+		return os.WriteFile(w.settings.TokenFile, []byte(response.Token), 0o600)
 	})
 	w.agentCertificate.Store(w.dialer(w.machines).Own())
 }
@@ -83,10 +82,7 @@ func (w *world) makeToken() {
 // rotate replaces the keys, or else the authority. The old one is trusted for the rest of the script.
 func (w *world) rotate(a *arguments) error {
 	request := &pb.RotateSecretsRequest{Authority: a.flag("authority"), KeepSeconds: uint64(wholeScript / time.Second)}
-	return w.admin(pageapi.DefaultSource, func(ctx context.Context, admin pb.AdminServiceClient) error {
-		_, err := admin.RotateSecrets(ctx, request)
-		return err
-	})
+	return tell(w, pageapi.DefaultSource, pb.AdminServiceClient.RotateSecrets, request)
 }
 
 func (w *world) issue(a *arguments) error {
@@ -99,10 +95,7 @@ func (w *world) issue(a *arguments) error {
 
 func (w *world) revoke(a *arguments) error {
 	request := &pb.RevokeCertificateRequest{Name: a.next()}
-	return w.admin(pageapi.DefaultSource, func(ctx context.Context, admin pb.AdminServiceClient) error {
-		_, err := admin.RevokeCertificate(ctx, request)
-		return err
-	})
+	return tell(w, pageapi.DefaultSource, pb.AdminServiceClient.RevokeCertificate, request)
 }
 
 // printAccess prints whether a node lets the holder of a certificate read pages.

@@ -87,10 +87,8 @@ func (s *source) drillPartialCopy(copied *storetest.Memory) {
 				continue
 			}
 			last := commits[len(commits)-1]
-			for _, relation := range last.Relations() {
-				if err := s.readRelation(w.ctx, client, pageapi.Position{Branch: l.Branch, LSN: last.LSN}, last, relation); err != nil {
-					return err
-				}
+			if err := s.readAll(w.ctx, client, pageapi.Position{Branch: l.Branch, LSN: last.LSN}, last); err != nil {
+				return err
 			}
 		}
 		return nil
