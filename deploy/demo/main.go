@@ -136,14 +136,7 @@ func (d *demo) everpage(code int, args ...string) (nodetest.Result, error) {
 
 // quietly is everpage without the printing.
 func (d *demo) quietly(code int, args ...string) (nodetest.Result, error) {
-	var out, messages strings.Builder
-	cmd := exec.CommandContext(d.ctx, d.binary, args...)
-	cmd.Stdout, cmd.Stderr = &out, &messages
-	err := cmd.Run()
-	if cmd.ProcessState == nil {
-		return nodetest.Result{}, err
-	}
-	r := nodetest.Result{Stdout: out.String(), Stderr: messages.String(), Code: cmd.ProcessState.ExitCode()}
+	r := nodetest.Run(d.ctx, d.binary, args...)
 	if r.Code != code {
 		return r, fmt.Errorf("everpage %s: exit code %d, want %d\n%s%s", args[0], r.Code, code, r.Stdout, r.Stderr)
 	}

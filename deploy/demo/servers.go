@@ -33,14 +33,11 @@ func (d *demo) startNodes() (err error) {
 	if err != nil {
 		return err
 	}
-	d.dir, err = os.MkdirTemp("", "everpage-demo-")
+	d.dir, err = pgtest.TempDir("", "everpage-demo-")
 	if err != nil {
 		return err
 	}
 	d.cleanup = append(d.cleanup, func() error { return os.RemoveAll(d.dir) })
-	if err := os.Chmod(d.dir, 0o755); err != nil { // the server runs as another user
-		return err
-	}
 	config := nodetest.Config{Binary: d.binary, Data: d.dir, Args: []string{"--store", "file://" + filepath.Join(d.dir, "store")}}
 	d.cluster, err = nodetest.StartCluster(d.ctx, nodes, config, func(i int, c *nodetest.Config) {
 		if i == 0 {

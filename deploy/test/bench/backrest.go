@@ -6,9 +6,7 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
-	"os/user"
 	"path/filepath"
-	"strconv"
 	"strings"
 	"syscall"
 	"time"
@@ -63,25 +61,6 @@ func check(ctx context.Context, path string) error {
 	return nil
 }
 
-// asServer makes a command run as the user that servers run as.
-func asServer(cmd *exec.Cmd) error {
-	cmd.Dir, cmd.Env = "/", []string{"PATH=/usr/sbin:/usr/bin:/sbin:/bin", "LC_ALL=C.UTF-8", "HOME=/"}
-	if os.Geteuid() != 0 {
-		return nil
-	}
-	for _, name := range []string{"postgres", "nobody"} {
-		u, err := user.Lookup(name)
-		if err != nil {
-			continue
-		}
-		uid, err1 := strconv.ParseUint(u.Uid, 10, 32)
-		gid, err2 := strconv.ParseUint(u.Gid, 10, 32)
-		cmd.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: uint32(uid), Gid: uint32(gid)}}
-		return errors.Join(err1, err2)
-	}
-	return errors.New("there is neither a user postgres nor nobody")
-}
-
 // pgBackRest keeps a repository on the same disk, with two processes and zstd at its default level.
 type pgBackRest struct {
 	binary, dir string
@@ -133,10 +112,13 @@ func (p *pgBackRest) start(ctx context.Context) error {
 }
 
 func (p *pgBackRest) run(ctx context.Context, args ...string) error {
-	cmd := exec.CommandContext(ctx, p.binary, append(p.options(), args...)...)
-	if err := asServer(cmd); err != nil {
+	account, err := pgtest.Credential()
+	if err != nil {
 		return err
 	}
+	cmd := exec.CommandContext(ctx, p.binary, append(p.options(), args...)...)
+	cmd.Dir, cmd.Env = "/", []string{"PATH=/usr/sbin:/usr/bin:/sbin:/bin", "LC_ALL=C.UTF-8", "HOME=/"}
+	cmd.SysProcAttr = &syscall.SysProcAttr{Credential: account}
 	if out, err := cmd.CombinedOutput(); err != nil {
 		return fmt.Errorf("pgbackrest %s: %w: %s", strings.Join(args, " "), err, out)
 	}

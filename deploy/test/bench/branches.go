@@ -7,7 +7,6 @@ import (
 	"net/url"
 	"os"
 	"path/filepath"
-	"strconv"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -238,16 +237,16 @@ func (r *branchRun) commits(ctx context.Context) (err error) {
 	}
 	defer r.node.profile(ctx, "tpcb")()
 	for _, clients := range []int{1, 8} {
-		var rates [2][]float64
+		var rates [2]series
 		for range r.runs {
 			for i, s := range servers {
 				out, err := s.Pgbench(ctx, "-n", "-c", fmt.Sprint(clients), "-T", fmt.Sprint(r.readSeconds), connections[i])
-				m := tps.FindStringSubmatch(out)
-				if err != nil || m == nil {
-					return fmt.Errorf("pgbench printed %q: %w", out, err)
+				if err != nil {
+					return err
 				}
-				rate, _ := strconv.ParseFloat(m[1], 64)
-				rates[i] = append(rates[i], rate)
+				if err := rates[i].add(rateIn(out)); err != nil {
+					return err
+				}
 			}
 		}
 		ours, theirs := of("branch", "tps", rates[0]...), of("a plain server with a synchronous standby", "tps", rates[1]...)

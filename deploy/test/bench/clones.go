@@ -86,11 +86,10 @@ func (b *bench) clonesOf(ctx context.Context, scale, relations int) (err error) 
 	if r := n.Run(ctx, "attach", s.URI("postgres"), "--wait", "--quiet"); r.Code != 0 {
 		return errors.New(r.Stderr)
 	}
-	bytes, err := s.Value(ctx, "postgres", "select pg_database_size('postgres')")
+	bytes, err := sqlNumber(ctx, s, "select pg_database_size('postgres')")
 	if err != nil {
 		return err
 	}
-	mb, _ := strconv.ParseFloat(bytes, 64)
 	clones, err := nodetest.StartClones(n)
 	if err != nil {
 		return err
@@ -113,7 +112,7 @@ func (b *bench) clonesOf(ctx context.Context, scale, relations int) (err error) 
 		}
 		return nil
 	}
-	what := fmt.Sprintf("a database of %.0f MB", mb/1e6)
+	what := fmt.Sprintf("a database of %.0f MB", bytes/1e6)
 	if relations > 0 {
 		what += fmt.Sprintf(" with %d tables", relations)
 	} else if err := b.askedBySQL(ctx, s, clones, what); err != nil {
@@ -156,7 +155,7 @@ func (b *bench) clonesOf(ctx context.Context, scale, relations int) (err error) 
 	if relations > 0 {
 		return nil
 	}
-	if err := b.clonesUnderLoad(ctx, what, mb/1e6, filepath.Join(clones.Dir, fmt.Sprintf("run%d", starts-1), "mount"), filepath.Join(clones.Dir, "plain", "data")); err != nil {
+	if err := b.clonesUnderLoad(ctx, what, bytes/1e6, filepath.Join(clones.Dir, fmt.Sprintf("run%d", starts-1), "mount"), filepath.Join(clones.Dir, "plain", "data")); err != nil {
 		return err
 	}
 	if scale != b.cloneScale/10 {

@@ -6,7 +6,6 @@ import (
 	"context"
 	"fmt"
 	"path/filepath"
-	"strings"
 	"sync"
 	"time"
 
@@ -54,15 +53,6 @@ func objectsIn(dir string) string { return filepath.Join(dir, "objects") }
 
 func nodeName(index int) string { return fmt.Sprintf("node%02d", index+1) }
 
-// addresses returns the value of --server for all nodes.
-func (c *servedCluster) addresses() string {
-	var all []string
-	for _, n := range c.nodes {
-		all = append(all, n.Address())
-	}
-	return strings.Join(all, ",")
-}
-
 func (c *servedCluster) kill() {
 	for _, n := range c.nodes {
 		n.Kill9()
@@ -109,6 +99,11 @@ func (c *servedCluster) profile(ctx context.Context, step string) (stop func()) 
 	for i, n := range c.nodes {
 		stops = append(stops, n.profile(ctx, step+"-"+nodeName(i)))
 	}
+	return together(stops)
+}
+
+// together returns a function that calls all of stops at the same time, and waits for them.
+func together(stops []func()) func() {
 	return func() {
 		var stopping sync.WaitGroup
 		for _, stop := range stops {

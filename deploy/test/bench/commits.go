@@ -43,7 +43,7 @@ func (b *bench) compareCommits(ctx context.Context, dir string) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, ours.close(ctx)) }()
-	node, err := b.serve(ctx, b.everpage, filepath.Join(dir, "node"), nil, "--node", followerName)
+	node, err := b.serve(ctx, filepath.Join(dir, "node"), nil, "--node", followerName)
 	if err != nil {
 		return err
 	}

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"regexp"
 	"strconv"
@@ -109,13 +108,7 @@ func (w *workday) prepare(ctx context.Context) (err error) {
 // client runs a program of PostgreSQL, whose last argument is the database.
 func (w *workday) client(ctx context.Context, input, program string, args ...string) (string, error) {
 	url := strings.ReplaceAll(w.server.url(), "+", "%20")
-	cmd := exec.CommandContext(ctx, filepath.Join(w.bin, program), append(args, url)...)
-	cmd.Stdin = strings.NewReader(input)
-	out, err := cmd.CombinedOutput()
-	if err != nil {
-		return "", fmt.Errorf("%s: %w: %s", program, err, out)
-	}
-	return string(out), nil
+	return inserter{pgBin: w.bin, url: url}.client(ctx, input, program, args...)
 }
 
 // script runs statements, each in its own transaction, and returns the units that they stand for.

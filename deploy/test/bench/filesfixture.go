@@ -60,7 +60,7 @@ func (f *filesFixture) open(ctx context.Context, b *bench, dir string) error {
 	}
 	f.fork = file.Rel
 
-	f.node, err = b.serve(ctx, b.everpage, filepath.Join(dir, "node"), nil, "--store", "file://"+filepath.Join(dir, "objects"),
+	f.node, err = b.serve(ctx, filepath.Join(dir, "node"), nil, "--store", "file://"+filepath.Join(dir, "objects"),
 		"--segment-blocks", strconv.Itoa(fixtureChunk), "--shards", strconv.Itoa(fixtureShards))
 	if err != nil {
 		f.node = nil

@@ -150,7 +150,7 @@ func (s *flushSide) start(ctx context.Context, binary, dir string) (err error) {
 	}
 	s.primary, err = primarytest.New(primarytest.Config{
 		Binary: binary, Dir: filepath.Join(dir, "primary"), Address: address, Wrapper: s.network.wrapper, Options: s.options,
-		Args: []string{"--server", s.cluster.addresses(), "--token-file", tokenFile, "--disk", "4GB", "--pg-bin", s.pgBin},
+		Args: []string{"--server", s.cluster.Addresses(), "--token-file", tokenFile, "--disk", "4GB", "--pg-bin", s.pgBin},
 	})
 	if err != nil {
 		return err

@@ -8,12 +8,10 @@ import (
 	"path/filepath"
 	"slices"
 	"strconv"
-	"sync"
 	"syscall"
 	"time"
 
 	"everpage/deploy/test/pgtest"
-	"everpage/wal/pg"
 	"everpage/wal/retry"
 )
 
@@ -121,11 +119,7 @@ func (s *followedShop) runRound(ctx context.Context, transactions float64) error
 
 // drain waits until the nodes have ingested, uploaded and compacted everything.
 func (s *followedShop) drain(ctx context.Context) error {
-	text, err := s.primary.CurrentLSN(ctx)
-	if err != nil {
-		return err
-	}
-	end, err := pg.ParseLSN(text)
+	end, err := s.primary.Position(ctx)
 	if err != nil {
 		return err
 	}
@@ -231,11 +225,5 @@ func (s *followedShop) profile(ctx context.Context, step string) (stop func()) {
 	for _, f := range s.followers {
 		stops = append(stops, f.profile(ctx, step+"-"+f.name))
 	}
-	return func() {
-		var stopping sync.WaitGroup
-		for _, stop := range stops {
-			stopping.Go(stop)
-		}
-		stopping.Wait()
-	}
+	return together(stops)
 }

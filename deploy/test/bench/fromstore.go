@@ -100,7 +100,7 @@ func (r *storeRun) makeBackups(ctx context.Context) (err error) {
 		return err
 	}
 	dir := filepath.Join(r.dir, "node")
-	r.node, err = r.serve(ctx, r.everpage, dir, r.far.server.Env(), "--store", r.far.server.URL(farBucket, storePrefix))
+	r.node, err = r.serve(ctx, dir, r.far.server.Env(), "--store", r.far.server.URL(farBucket, storePrefix))
 	if err != nil {
 		return err
 	}

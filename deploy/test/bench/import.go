@@ -133,7 +133,7 @@ func (r *importRun) timeReplay(ctx context.Context) (seconds float64, err error)
 
 func (r *importRun) timeImport(ctx context.Context) (seconds float64, err error) {
 	dir := filepath.Join(r.dir, "node")
-	if r.node, err = r.serve(ctx, r.everpage, dir, nil); err != nil {
+	if r.node, err = r.serve(ctx, dir, nil); err != nil {
 		return 0, err
 	}
 	defer func() { err = errors.Join(err, r.node.stop(), os.RemoveAll(dir)) }()

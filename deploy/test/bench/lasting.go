@@ -83,16 +83,19 @@ const bucketName, bucketPrefix = "bench", "cluster"
 // withLasting prepares a load, calls fn, and removes all servers and files.
 func (b *bench) withLasting(ctx context.Context, p plan, fn func(*lasting) error) (err error) {
 	l := &lasting{bench: b, plan: p, trims: map[pg.LSN]bool{}, dir: filepath.Join(b.work, "lasting")}
-	defer func() {
-		for _, closer := range slices.Backward(l.closers) {
-			err = errors.Join(err, closer())
-		}
-		err = errors.Join(err, os.RemoveAll(l.dir))
-	}()
+	defer func() { err = errors.Join(err, closeAll(l.closers), os.RemoveAll(l.dir)) }()
 	if err := l.prepare(ctx); err != nil {
 		return err
 	}
 	return fn(l)
+}
+
+// closeAll calls all closers, the last one first.
+func closeAll(closers []func() error) (err error) {
+	for _, closer := range slices.Backward(closers) {
+		err = errors.Join(err, closer())
+	}
+	return err
 }
 
 func (l *lasting) settings() map[string]string {
@@ -156,7 +159,7 @@ func (l *lasting) preparePeers(ctx context.Context) (err error) {
 
 // serveHere starts a node that is killed when the run ends.
 func (l *lasting) serveHere(ctx context.Context, name string, env []string, args ...string) (*served, error) {
-	n, err := l.serve(ctx, l.everpage, filepath.Join(l.dir, name), env, args...)
+	n, err := l.serve(ctx, filepath.Join(l.dir, name), env, args...)
 	if err == nil {
 		l.closers = append(l.closers, func() error { n.Kill9(); return nil })
 	}
@@ -311,11 +314,7 @@ func (l *lasting) runRounds(ctx context.Context, start pg.LSN) (round int, err e
 
 // record asks the primary, on which no transaction is running, for the answers that copies of this moment must give.
 func (l *lasting) record(ctx context.Context) (m moment, err error) {
-	lsn, err := l.primary.CurrentLSN(ctx)
-	if err != nil {
-		return m, err
-	}
-	if m.lsn, err = pg.ParseLSN(lsn); err != nil {
+	if m.lsn, err = l.primary.Position(ctx); err != nil {
 		return m, err
 	}
 	if m.bytes, err = sqlNumber(ctx, l.primary, fmt.Sprintf("select pg_table_size('%s')", l.table)); err != nil {

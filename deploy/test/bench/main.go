@@ -14,6 +14,8 @@ import (
 	"strings"
 	"syscall"
 	"time"
+
+	"everpage/deploy/test/pgtest"
 )
 
 // sizes are what the two modes differ in. Bytes of WAL are lower bounds.
@@ -202,13 +204,10 @@ func run(ctx context.Context) (err error) {
 	if b.self, err = os.Executable(); err != nil {
 		return err
 	}
-	if b.work, err = os.MkdirTemp(*work, "everpage-bench-"); err != nil {
+	if b.work, err = pgtest.TempDir(*work, "everpage-bench-"); err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, os.RemoveAll(b.work)) }()
-	if err := os.Chmod(b.work, 0o755); err != nil { // servers run as another user
-		return err
-	}
 	info, err := describeRun(ctx, b, *binary)
 	if err != nil {
 		return err

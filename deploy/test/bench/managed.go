@@ -51,7 +51,7 @@ func (m *managedPair) prepare(ctx context.Context, b *bench, dir string, nodes i
 	for i, check := range m.checks {
 		c, err := primarytest.New(primarytest.Config{
 			Binary: b.everpage, Dir: filepath.Join(dir, fmt.Sprint("agent", i)), Address: addresses[i],
-			Args: append([]string{"--server", m.cluster.addresses(), "--http", check, "--pg-bin", bin}, args...),
+			Args: append([]string{"--server", m.cluster.Addresses(), "--http", check, "--pg-bin", bin}, args...),
 		})
 		if err != nil {
 			return err

@@ -195,11 +195,7 @@ func (r *mountRun) followLoad(ctx context.Context, d time.Duration, rate string)
 	if err := errors.Join(err, g.Wait()); err != nil {
 		return load, err
 	}
-	pages, err := r.primary.Value(ctx, "postgres", fmt.Sprintf("select (wal_fpi - %s) / %f from pg_stat_wal", before, d.Seconds()))
-	if err != nil {
-		return load, err
-	}
-	load.pages, err = strconv.ParseFloat(pages, 64)
+	load.pages, err = sqlNumber(ctx, r.primary, fmt.Sprintf("select (wal_fpi - %s) / %f from pg_stat_wal", before, d.Seconds()))
 	return load, err
 }
 

@@ -10,7 +10,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"slices"
 	"strconv"
 	"syscall"
 	"time"
@@ -88,12 +87,7 @@ func (b *bench) withMountRun(ctx context.Context, orders int, fn func(*mountRun)
 // withShopPrimary makes a shop, calls fn, and removes all servers, mounts and files.
 func (b *bench) withShopPrimary(ctx context.Context, orders int, fn func(*mountRun) error) (err error) {
 	r := &mountRun{bench: b, orders: orders, dir: filepath.Join(b.work, "mounts")}
-	defer func() {
-		for _, closer := range slices.Backward(r.closers) {
-			err = errors.Join(err, closer())
-		}
-		err = errors.Join(err, os.RemoveAll(r.dir))
-	}()
+	defer func() { err = errors.Join(err, closeAll(r.closers), os.RemoveAll(r.dir)) }()
 	for _, prepare := range []func(context.Context) error{r.startNode, r.makeShop} {
 		if err := prepare(ctx); err != nil {
 			return err
@@ -115,7 +109,7 @@ func (r *mountRun) startNode(ctx context.Context) (err error) {
 	if err := os.MkdirAll(bucket, 0o755); err != nil {
 		return err
 	}
-	if r.node, err = r.serve(ctx, r.everpage, filepath.Join(r.dir, "node"), nil, "--store", "file://"+bucket); err != nil {
+	if r.node, err = r.serve(ctx, filepath.Join(r.dir, "node"), nil, "--store", "file://"+bucket); err != nil {
 		return err
 	}
 	r.closers = append(r.closers, func() error { r.node.Kill9(); return nil })
@@ -228,11 +222,7 @@ func (r *mountRun) runScript(ctx context.Context, text string, d time.Duration, 
 	if err != nil {
 		return 0, err
 	}
-	m := tps.FindStringSubmatch(out)
-	if m == nil {
-		return 0, fmt.Errorf("pgbench reports no rate: %s", out)
-	}
-	return strconv.ParseFloat(m[1], 64)
+	return rateIn(out)
 }
 
 // followed waits until the node has flushed all that the primary has written.

@@ -25,8 +25,8 @@ type served struct {
 }
 
 // serve starts a node whose settings are the defaults, except for args.
-func (b *bench) serve(ctx context.Context, binary, dir string, env []string, args ...string) (*served, error) {
-	return b.serveWith(ctx, nodetest.Config{Binary: binary, Env: env, Args: args}, dir)
+func (b *bench) serve(ctx context.Context, dir string, env []string, args ...string) (*served, error) {
+	return b.serveWith(ctx, nodetest.Config{Binary: b.everpage, Env: env, Args: args}, dir)
 }
 
 // serveWith starts a node with its data below dir.
@@ -126,7 +126,7 @@ func nodeSettings() map[string]string {
 func (b *bench) node(ctx context.Context) (err error) {
 	dir := filepath.Join(b.work, "node")
 	defer os.RemoveAll(dir)
-	n, err := b.serve(ctx, b.everpage, filepath.Join(dir, "node"), nil)
+	n, err := b.serve(ctx, filepath.Join(dir, "node"), nil)
 	if err != nil {
 		return err
 	}
@@ -162,11 +162,7 @@ func quiet(ctx context.Context, s *pgtest.Server) (pg.LSN, error) {
 	if err != nil {
 		return 0, err
 	}
-	v, err := s.CurrentLSN(ctx)
-	if err != nil {
-		return 0, err
-	}
-	return pg.ParseLSN(v)
+	return s.Position(ctx)
 }
 
 // getPageResult is what everpage bench getpage prints, as far as it is used here.

@@ -51,7 +51,12 @@ func (n *served) saveProfile(ctx context.Context, path string) error {
 
 // get returns what the node serves at a path of its HTTP port.
 func (n *served) get(ctx context.Context, path string) ([]byte, error) {
-	request, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+n.httpAddress()+path, nil)
+	return httpGet(ctx, "http://"+n.httpAddress()+path)
+}
+
+// httpGet returns the body at a URL, and fails unless the status is 200.
+func httpGet(ctx context.Context, url string) ([]byte, error) {
+	request, err := http.NewRequestWithContext(ctx, http.MethodGet, url, nil)
 	if err != nil {
 		return nil, err
 	}

@@ -117,14 +117,20 @@ func (r readerRun) longestRead(ctx context.Context, query string, work func() er
 	if err := conn.Exec(ctx, query).Close(); err != nil { // it caches the row
 		return 0, err
 	}
+	longest, err := longestDuring(ctx, conn, query, readerPause, work)
+	return longest.Seconds() * 1000, err
+}
+
+// longestDuring repeats a query with pauses while work runs, and returns the longest time that it took.
+func longestDuring(ctx context.Context, conn *pgconn.PgConn, query string, pause time.Duration, work func() error) (time.Duration, error) {
 	done := make(chan error, 1)
 	go func() { done <- work() }()
 	var longest time.Duration
 	for {
 		select {
 		case err := <-done:
-			return longest.Seconds() * 1000, err
-		case <-time.After(readerPause):
+			return longest, err
+		case <-time.After(pause):
 		}
 		began := time.Now()
 		if err := conn.Exec(ctx, query).Close(); err != nil {

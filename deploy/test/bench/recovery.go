@@ -128,7 +128,7 @@ func (b *bench) load(ctx context.Context, s *pgtest.Server, bytes int64) error {
 }
 
 func walPosition(ctx context.Context, s *pgtest.Server) (pg.LSN, error) {
-	v, err := s.Value(ctx, "postgres", "select pg_current_wal_flush_lsn()")
+	v, err := s.FlushedLSN(ctx)
 	if err != nil {
 		return 0, err
 	}

@@ -29,7 +29,7 @@ type shop struct {
 func (b *bench) withShop(ctx context.Context, orders int, fn func(*shop) error) (err error) {
 	s := &shop{bench: b, orders: orders, dir: filepath.Join(b.work, "rows")}
 	defer func() { err = errors.Join(err, os.RemoveAll(s.dir)) }()
-	if s.node, err = b.serve(ctx, b.everpage, filepath.Join(s.dir, "node"), nil); err != nil {
+	if s.node, err = b.serve(ctx, filepath.Join(s.dir, "node"), nil); err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, s.node.Stop()) }()

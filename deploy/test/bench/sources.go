@@ -34,17 +34,12 @@ type fleet struct {
 	stops []func() error
 }
 
-func (f *fleet) close() (err error) {
-	for _, stop := range slices.Backward(f.stops) {
-		err = errors.Join(err, stop())
-	}
-	return errors.Join(err, os.RemoveAll(f.dir))
-}
+func (f *fleet) close() error { return errors.Join(closeAll(f.stops), os.RemoveAll(f.dir)) }
 
 // node starts a node with an object store.
 func (f *fleet) node(ctx context.Context, name string) (*served, error) {
 	dir := filepath.Join(f.dir, name)
-	n, err := f.serve(ctx, f.everpage, dir, nil, "--store", "file://"+filepath.Join(dir, "objects"))
+	n, err := f.serve(ctx, dir, nil, "--store", "file://"+filepath.Join(dir, "objects"))
 	if err == nil {
 		f.stops = append(f.stops, n.stop)
 	}

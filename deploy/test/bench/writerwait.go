@@ -2,7 +2,6 @@ package main
 
 import (
 	"context"
-	"errors"
 	"time"
 
 	"github.com/jackc/pgx/v5/pgconn"
@@ -20,18 +19,7 @@ func (s *shop) writerWait(ctx context.Context, condition string, work func() err
 		return 0, err
 	}
 	defer conn.Close(ctx)
-	done := make(chan error, 1)
-	go func() { done <- work() }()
-	for {
-		select {
-		case err := <-done:
-			return seconds, err
-		case <-time.After(100 * time.Millisecond):
-		}
-		began := time.Now()
-		if err := conn.Exec(ctx, "begin; select from orders where id = '"+first+"' for no key update; rollback").Close(); err != nil {
-			return 0, errors.Join(err, <-done)
-		}
-		seconds = max(seconds, time.Since(began).Seconds())
-	}
+	lock := "begin; select from orders where id = '" + first + "' for no key update; rollback"
+	longest, err := longestDuring(ctx, conn, lock, 100*time.Millisecond, work)
+	return longest.Seconds(), err
 }

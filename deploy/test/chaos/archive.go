@@ -2,7 +2,6 @@ package main
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -13,7 +12,6 @@ import (
 
 	"everpage/backup/archive"
 	"everpage/backup/store"
-	"everpage/deploy/test/nodetest"
 	"everpage/wal"
 	"everpage/wal/pg"
 	"everpage/wal/retry"
@@ -33,13 +31,9 @@ func fillWAL(ctx context.Context, conn *pgx.Conn) error {
 
 // killArchivers kills the leader, which orders the archive, and one of its helpers without a slot.
 func (r *run) killArchivers(ctx context.Context) error {
-	members, err := r.cluster.Nodes[0].Members(ctx)
+	leader, err := r.leader(ctx)
 	if err != nil {
 		return err
-	}
-	leader := slices.IndexFunc(members, func(m nodetest.Member) bool { return m.Leader })
-	if leader < 0 {
-		return errors.New("nobody leads")
 	}
 	helper := nodeCount + r.random.IntN(r.o.nodes-nodeCount)
 	return r.killSome(ctx, slices.Compact([]int{helper, leader})...)

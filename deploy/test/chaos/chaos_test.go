@@ -25,11 +25,8 @@ func TestChaos_Slow(t *testing.T) {
 		{shapes[1], []string{"leader-in-move"}},
 		{shapes[2], []string{"kill-archivers"}},
 	} {
-		dir, err := os.MkdirTemp("", "everpage-chaos-")
+		dir, err := pgtest.TempDir("", "everpage-chaos-")
 		if err != nil {
-			t.Fatal(err)
-		}
-		if err := os.Chmod(dir, 0o755); err != nil { // the server runs as another user
 			t.Fatal(err)
 		}
 		const seed = 1

@@ -6,9 +6,10 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"syscall"
-	"time"
 
+	"everpage/deploy/test/nodetest"
 	"everpage/wal/retry"
 )
 
@@ -200,25 +201,28 @@ func (r *run) leaderInMove(ctx context.Context) error {
 		return fmt.Errorf("shard %d is on all nodes: there is nothing to move", shard)
 	}
 	from := list.Shards[shard].Replicas[0].Node
-	members, err := r.cluster.Nodes[0].Members(ctx)
+	leader, err := r.leader(ctx)
 	if err != nil {
 		return err
 	}
 	if res := r.cluster.Nodes[0].Run(ctx, "shard", "move", fmt.Sprint(shard), to, "--from", from); res.Code != 0 {
 		return fmt.Errorf("shard move: exit code %d: %s", res.Code, res.Stderr)
 	}
-	for i, m := range members {
-		if m.Leader {
-			n := r.cluster.Nodes[i]
-			if err := retry.Sleep(ctx, time.Duration(r.random.IntN(150))*time.Millisecond); err != nil {
-				return err
-			}
-			n.Kill9()
-			if err := retry.Sleep(ctx, r.between(200, 4000)); err != nil {
-				return err
-			}
-			return n.StartAgain(ctx)
-		}
+	if err := retry.Sleep(ctx, r.between(0, 150)); err != nil {
+		return err
 	}
-	return errors.New("nobody leads")
+	return r.killSome(ctx, leader)
+}
+
+// leader returns the index of the node that leads.
+func (r *run) leader(ctx context.Context) (int, error) {
+	members, err := r.cluster.Nodes[0].Members(ctx)
+	if err != nil {
+		return 0, err
+	}
+	leader := slices.IndexFunc(members, func(m nodetest.Member) bool { return m.Leader })
+	if leader < 0 {
+		return 0, errors.New("nobody leads")
+	}
+	return leader, nil
 }

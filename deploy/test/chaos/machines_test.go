@@ -103,7 +103,7 @@ func newMachines(t *testing.T, nodes int) *run {
 	if err != nil {
 		t.Fatal(err)
 	}
-	dir, err := os.MkdirTemp("", "everpage-machines-")
+	dir, err := pgtest.TempDir("", "everpage-machines-")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -116,9 +116,6 @@ func newMachines(t *testing.T, nodes int) *run {
 			t.Error(err)
 		}
 	})
-	if err := os.Chmod(dir, 0o755); err != nil { // the server runs as another user
-		t.Fatal(err)
-	}
 	if r.net, err = netns.New(t.Context(), os.Getpid()%10000, nodes); err != nil {
 		t.Fatal(err)
 	}

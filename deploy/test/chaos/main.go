@@ -18,6 +18,7 @@ import (
 	"time"
 
 	"everpage/deploy/test/internal/runstate"
+	"everpage/deploy/test/pgtest"
 )
 
 func main() {
@@ -123,11 +124,8 @@ func runAll(ctx context.Context, o options, injections, fewer int, only string, 
 
 // oneCluster injects kinds into one cluster until one is not survived.
 func oneCluster(ctx context.Context, o options, record func(outcome) error) ([]outcome, error) {
-	dir, err := os.MkdirTemp("", "everpage-chaos-")
+	dir, err := pgtest.TempDir("", "everpage-chaos-")
 	if err != nil {
-		return nil, err
-	}
-	if err := os.Chmod(dir, 0o755); err != nil { // the server runs as another user
 		return nil, err
 	}
 	o.dir = dir

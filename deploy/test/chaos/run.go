@@ -347,11 +347,7 @@ func (r *run) settled(ctx context.Context) error {
 		default:
 		}
 	}
-	at, err := r.primary.CurrentLSN(ctx)
-	if err != nil {
-		return err
-	}
-	want, err := pg.ParseLSN(at)
+	want, err := r.primary.Position(ctx)
 	if err != nil {
 		return err
 	}

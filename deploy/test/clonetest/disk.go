@@ -113,9 +113,9 @@ func command(ctx context.Context, name string, args ...string) error {
 // killAll kills every process whose command line names the disk, with all that they started, until there is none: they start others meanwhile.
 func (d *Disk) killAll() error {
 	return eventually("killed processes are gone", func() error {
-		pids, err := d.users()
-		if err != nil || len(pids) == 0 {
-			return err
+		pids := d.users()
+		if len(pids) == 0 {
+			return nil
 		}
 		for _, pid := range pids {
 			if err := kill9(pid); err != nil {
@@ -127,7 +127,7 @@ func (d *Disk) killAll() error {
 }
 
 // users are the processes that killAll kills.
-func (d *Disk) users() (pids []int, _ error) {
+func (d *Disk) users() (pids []int) {
 	for _, p := range process.All() {
 		if strings.Contains(process.Title(p.PID), d.dir) {
 			pids = append(pids, p.PID)
@@ -138,7 +138,7 @@ func (d *Disk) users() (pids []int, _ error) {
 		_, err := process.Find(pid)
 		return err != nil
 	}
-	return slices.DeleteFunc(pids, exited), nil
+	return slices.DeleteFunc(pids, exited)
 }
 
 // Freeze makes every write wait until Thaw, as on a disk that hangs.

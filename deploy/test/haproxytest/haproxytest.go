@@ -18,7 +18,6 @@ import (
 	"time"
 
 	"everpage/deploy/haproxy"
-	"everpage/deploy/postgres"
 	"everpage/deploy/test/pgtest"
 	"everpage/wal/retry"
 )
@@ -82,18 +81,7 @@ func (p *Proxy) start(ctx context.Context, dir string, machines []Machine) error
 
 // Fetch returns the path of the program, and fetches it first if it is not installed.
 func Fetch(ctx context.Context) (program string, _ error) {
-	cache, err := postgres.CacheDir(ctx)
-	if err != nil {
-		return "", err
-	}
-	var stderr strings.Builder
-	cmd := exec.CommandContext(ctx, "bash", "-c", fetchScript, "fetch.sh", cache)
-	cmd.Stderr = &stderr
-	out, err := cmd.Output()
-	if err != nil {
-		return "", fmt.Errorf("fetch.sh: %w: %s", err, stderr.String())
-	}
-	return strings.TrimSpace(string(out)), nil
+	return pgtest.FetchTool(ctx, fetchScript)
 }
 
 func (p *Proxy) holdAddress() (string, error) {

@@ -284,16 +284,12 @@ func (r *run) bothBlow(ctx context.Context) error {
 
 // sound waits until the node has all that the primary has by now, and holds it to its own history: the same import, an unbroken store.
 func (r *run) sound(ctx context.Context) error {
-	at, err := r.primary.CurrentLSN(ctx)
-	if err != nil {
-		return err
-	}
-	want, err := pg.ParseLSN(at)
+	want, err := r.primary.Position(ctx)
 	if err != nil {
 		return err
 	}
 	var f nodetest.Follow
-	err = r.wait(ctx, at+" is readable and the node streams", func(now nodetest.Follow) bool {
+	err = r.wait(ctx, want.String()+" is readable and the node streams", func(now nodetest.Follow) bool {
 		readable, err := pg.ParseLSN(now.Readable)
 		f = now
 		// The archive's slot cannot advance while the primary is down. That warning lasts until the next attempt.
@@ -309,16 +305,14 @@ func (r *run) sound(ctx context.Context) error {
 	if len(f.Warnings) > 0 {
 		return fmt.Errorf("the node warns: %q", f.Warnings)
 	}
-	if r.load != nil { // else all that is written during a check makes the next one longer
-		r.load.pause.Lock()
-		defer r.load.pause.Unlock()
-	}
+	r.load.pause.Lock() // else all that is written during a check makes the next one longer
+	defer r.load.pause.Unlock()
 	began := time.Now()
 	res := r.node.Run(ctx, "check", "--quiet")
 	if res.Code != 0 {
 		return fmt.Errorf("check: exit code %d: %s%s", res.Code, res.Stdout, res.Stderr)
 	}
-	r.o.Logf("at %s: check in %.1f s: %s", at, time.Since(began).Seconds(), strings.TrimSpace(res.Stdout))
+	r.o.Logf("at %s: check in %.1f s: %s", want, time.Since(began).Seconds(), strings.TrimSpace(res.Stdout))
 	return nil
 }
 

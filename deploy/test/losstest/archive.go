@@ -10,10 +10,8 @@ import (
 	"time"
 
 	"everpage/deploy/test/pgtest"
-	"everpage/wal"
 	"everpage/wal/pg"
 	"everpage/wal/retry"
-	"everpage/wal/waldump"
 )
 
 // independent is an archive that Everpage has no part in: pg_basebackup's and pg_receivewal's.
@@ -38,26 +36,25 @@ func startArchive(ctx context.Context, s *pgtest.Server, dir string) (*independe
 	a.done.Go(func() {
 		for ctx.Err() == nil {
 			_, _ = s.Client(ctx, "pg_receivewal", "--slot", "independent", "-D", a.wal) // ends when it is told to, or when the primary goes
-			_ = retry.Sleep(ctx, 100*time.Millisecond)                                  // the loop ends with ctx
+			_ = retry.Sleep(ctx, 100*time.Millisecond)
 		}
 	})
 	if err := s.Basebackup(ctx, a.base); err != nil {
-		return nil, errors.Join(err, a.stop())
+		a.stop()
+		return nil, err
 	}
-	text, err := s.CurrentLSN(ctx)
-	if err == nil {
-		a.from, err = pg.ParseLSN(text)
-	}
+	var err error
+	a.from, err = s.Position(ctx)
 	if err != nil {
-		return nil, errors.Join(err, a.stop())
+		a.stop()
+		return nil, err
 	}
 	return a, nil
 }
 
-func (a *independent) stop() error {
+func (a *independent) stop() {
 	a.cancel()
 	a.done.Wait()
-	return nil
 }
 
 // sealed ends the current segment and waits until it is there as a whole.
@@ -79,25 +76,6 @@ func (a *independent) sealed(ctx context.Context) error {
 		if retry.Sleep(ctx, 50*time.Millisecond) != nil {
 			return fmt.Errorf("pg_receivewal has no whole segment %s: %w", name, ctx.Err())
 		}
-	}
-}
-
-// recordEnds are the LSNs between the base backup and the last whole segment at which records end.
-func (a *independent) recordEnds() (ends []pg.LSN, err error) {
-	reader, closer, err := waldump.Open(a.wal, a.from, a.to)
-	if err != nil {
-		return nil, err
-	}
-	defer closer.Close()
-	for {
-		rec, err := reader.Next()
-		if errors.As(err, new(*wal.EndError)) && len(ends) > 0 {
-			return ends, nil
-		}
-		if err != nil {
-			return nil, err
-		}
-		ends = append(ends, rec.End)
 	}
 }
 

@@ -133,10 +133,9 @@ func (x *run) setUp(ctx context.Context) (err error) {
 	base := nodetest.Config{Binary: x.o.Binary, Data: filepath.Join(x.o.Dir, "nodes"), Env: x.s3.Env(), Args: x.args}
 	if x.cluster, err = nodetest.StartCluster(ctx, 3, base, func(i int, c *nodetest.Config) {
 		if i == 0 {
-			c.Args = append(c.Args, "--shards", fmt.Sprint(shards), "--segment-blocks", fmt.Sprint(segmentBlocks))
-		} else {
-			c.Args = append(c.Args, "--segment-blocks", fmt.Sprint(segmentBlocks))
+			c.Args = append(c.Args, "--shards", fmt.Sprint(shards))
 		}
+		c.Args = append(c.Args, "--segment-blocks", fmt.Sprint(segmentBlocks))
 	}); err != nil {
 		return err
 	}
@@ -174,11 +173,7 @@ func (x *run) settled(ctx context.Context) error {
 func (x *run) caughtUp(ctx context.Context) (pg.LSN, error) {
 	ctx, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
-	text, err := x.primary.CurrentLSN(ctx)
-	if err != nil {
-		return 0, err
-	}
-	at, err := pg.ParseLSN(text)
+	at, err := x.primary.Position(ctx)
 	if err != nil {
 		return 0, err
 	}
@@ -199,7 +194,7 @@ func (x *run) record(ctx context.Context) error {
 	if err := x.archive.sealed(ctx); err != nil {
 		return err
 	}
-	ends, err := x.archive.recordEnds()
+	ends, _, err := restoretest.RecordEnds(x.archive.wal, x.archive.from, x.archive.to)
 	if err != nil {
 		return err
 	}

@@ -299,18 +299,12 @@ func machinePrograms(t *testing.T) string {
 		t.Fatal(err)
 	}
 	bin := t.TempDir()
-	for _, args := range [][]string{
-		{"testdata/tools.sh"},
-		{"bash", filepath.Join(root, "deploy/test/e2e/fuse.sh")},
-		{"cp", binary(t), filepath.Join(bin, "everpage")},
-		{"cp", s3, "testdata/systemctl", "testdata/apt", "testdata/shop.sql", bin},
-		{"cp", "-r", filepath.Join(root, "deploy/systemd"), filepath.Join(bin, "units")},
-		{"chmod", "-R", "a+rX", bin},
-	} {
-		if out, err := exec.CommandContext(t.Context(), args[0], args[1:]...).CombinedOutput(); err != nil {
-			t.Fatalf("%s: %v: %s", strings.Join(args, " "), err, out)
-		}
-	}
+	onHost(t, "testdata/tools.sh")
+	onHost(t, "bash", filepath.Join(root, "deploy/test/e2e/fuse.sh"))
+	onHost(t, "cp", binary(t), filepath.Join(bin, "everpage"))
+	onHost(t, "cp", s3, "testdata/systemctl", "testdata/apt", "testdata/shop.sql", bin)
+	onHost(t, "cp", "-r", filepath.Join(root, "deploy/systemd"), filepath.Join(bin, "units"))
+	onHost(t, "chmod", "-R", "a+rX", bin)
 	return bin
 }
 

@@ -39,14 +39,19 @@ func newNetwork(t *testing.T, bin string, names ...string) *network {
 	n.must("s3#", "ip link add lan type bridge; ip address add "+addresses["s3"]+"/24 dev lan; ip link set lan up")
 	for _, name := range names {
 		n.start(name)
-		link := exec.CommandContext(t.Context(), "nsenter", "--target", n.pids["s3"], "--net",
+		onHost(t, "nsenter", "--target", n.pids["s3"], "--net",
 			"ip", "link", "add", "name", name, "up", "master", "lan", "type", "veth", "peer", "name", "eth0", "netns", n.pids[name])
-		if out, err := link.CombinedOutput(); err != nil {
-			t.Fatalf("connect machine %s: %v: %s", name, err, out)
-		}
 		n.must(name+"#", "ip address add "+addresses[name]+"/24 dev eth0; ip link set eth0 up")
 	}
 	return n
+}
+
+// onHost runs a command that must succeed, outside the machines.
+func onHost(t *testing.T, args ...string) {
+	t.Helper()
+	if out, err := exec.CommandContext(t.Context(), args[0], args[1:]...).CombinedOutput(); err != nil {
+		t.Fatalf("%s: %v: %s", strings.Join(args, " "), err, out)
+	}
 }
 
 func (n *network) start(name string) {

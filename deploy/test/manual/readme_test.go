@@ -5,7 +5,6 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
-	"slices"
 	"strings"
 	"testing"
 )
@@ -27,10 +26,7 @@ func TestREADME(t *testing.T) {
 	r := newBareReader(t, machinePrograms(t), "db")
 	r.pasted = true
 	r.must("db#", "pg_createcluster 15 main --start -- --no-sync")
-	sections := slices.DeleteFunc(slices.Clone(readPage(t, "README.md").anchors), func(anchor string) bool {
-		return anchor == localClusterSection
-	})
-	r.follow("README.md", sections...)
+	r.follow("README.md", sectionsExcept(t, "README.md", localClusterSection)...)
 }
 
 // newLocalClusterReader starts a machine without a checkout. Root's home directory has a copy of the manual as

@@ -4,7 +4,6 @@ package manual
 
 import (
 	"fmt"
-	"os/exec"
 	"regexp"
 	"strings"
 	"testing"
@@ -50,11 +49,8 @@ func TestBackupStandsAlone(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, args := range [][]string{{"testdata/awscli.sh"}, {"cp", minio, bin}} {
-		if out, err := exec.CommandContext(t.Context(), args[0], args[1:]...).CombinedOutput(); err != nil {
-			t.Fatalf("%s: %v: %s", args[0], err, out)
-		}
-	}
+	onHost(t, "testdata/awscli.sh")
+	onHost(t, "cp", minio, bin)
 	d := &disaster{reader: newReader(t, bin, "db", "node1", "node2", "node3"), latest: map[string]string{}}
 	d.noDoctor = true
 	d.startMinIO()

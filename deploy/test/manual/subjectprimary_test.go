@@ -2,7 +2,6 @@ package manual
 
 import (
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -161,9 +160,7 @@ func addHAProxy(t *testing.T, bin string) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if out, err := exec.CommandContext(t.Context(), "cp", program, filepath.Join(root, "deploy/haproxy/haproxy.cfg"), bin).CombinedOutput(); err != nil {
-		t.Fatalf("copy HAProxy: %v: %s", err, out)
-	}
+	onHost(t, "cp", program, filepath.Join(root, "deploy/haproxy/haproxy.cfg"), bin)
 	// Like Debian's unit, a start returns once HAProxy listens.
 	const unit = "[Service]\nType=notify\nExecStart=/usr/sbin/haproxy -Ws -f /etc/haproxy/haproxy.cfg\n"
 	if err := os.WriteFile(filepath.Join(bin, "units/haproxy.service"), []byte(unit), 0o644); err != nil {

@@ -30,7 +30,6 @@ type Backups struct {
 	}
 	ToRestore    uint32 `json:"shards_to_restore"`
 	RestoreError string `json:"restore_error"`
-	Requests     map[string]uint64
 	Uploaded     uint64 `json:"uploaded_bytes"`
 	Downloaded   uint64 `json:"downloaded_bytes"`
 }

@@ -263,7 +263,12 @@ func (n *Node) Run(ctx context.Context, args ...string) Result {
 	if n.source != "" {
 		global = append(global, "--source", n.source)
 	}
-	cmd := exec.CommandContext(ctx, n.commandBinary(), append(global, args...)...)
+	return Run(ctx, n.commandBinary(), append(global, args...)...)
+}
+
+// Run runs a command of an everpage binary. The code is -1 if that could not be started, or was killed.
+func Run(ctx context.Context, binary string, args ...string) Result {
+	cmd := exec.CommandContext(ctx, binary, args...)
 	var stdout, stderr bytes.Buffer
 	cmd.Stdout, cmd.Stderr = &stdout, &stderr
 	err := cmd.Run()

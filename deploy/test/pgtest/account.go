@@ -48,6 +48,21 @@ func (a account) credential() *syscall.Credential {
 	return &syscall.Credential{Uid: a.uid, Gid: a.gid}
 }
 
+// Credential returns that of the account which servers run as, or nil if it is this process's own.
+func Credential() (*syscall.Credential, error) {
+	a, err := serverAccount()
+	return a.credential(), err
+}
+
+// TempDir is os.MkdirTemp for a directory that the servers' account can enter.
+func TempDir(parent, pattern string) (string, error) {
+	dir, err := os.MkdirTemp(parent, pattern)
+	if err != nil {
+		return "", err
+	}
+	return dir, os.Chmod(dir, 0o755)
+}
+
 // own hands path, and all below it, to the account. Links are handed over, not followed.
 func (a account) own(path string) error {
 	if !a.other {

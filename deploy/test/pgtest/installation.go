@@ -2,7 +2,10 @@ package pgtest
 
 import (
 	"context"
+	"fmt"
+	"os/exec"
 	"path/filepath"
+	"strings"
 	"sync"
 
 	"everpage/deploy/postgres"
@@ -48,4 +51,21 @@ func install(ctx context.Context, major int, release string) (installation, erro
 func Fetch(ctx context.Context, major int) (string, error) {
 	found, err := install(ctx, major, "")
 	return found.bin, err
+}
+
+// FetchTool runs a script that installs a program in the cache directory, which is its argument, unless it is there.
+// It returns the path that the script prints.
+func FetchTool(ctx context.Context, script string) (string, error) {
+	cache, err := postgres.CacheDir(ctx)
+	if err != nil {
+		return "", err
+	}
+	var stderr strings.Builder
+	cmd := exec.CommandContext(ctx, "bash", "-c", script, "fetch.sh", cache)
+	cmd.Stderr = &stderr
+	out, err := cmd.Output()
+	if err != nil {
+		return "", fmt.Errorf("fetch.sh: %w: %s", err, strings.TrimSpace(stderr.String()))
+	}
+	return strings.TrimSpace(string(out)), nil
 }

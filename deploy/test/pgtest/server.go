@@ -61,13 +61,9 @@ type Server struct {
 // Start makes a new database cluster with superuser postgres and starts its server. ctx bounds the start, not the
 // server's life. The caller must Close the server.
 func Start(ctx context.Context, cfg Config) (*Server, error) {
-	s, err := newServer(ctx, cfg)
+	s, err := Init(ctx, cfg)
 	if err != nil {
 		return nil, err
-	}
-	s.data = filepath.Join(s.dir, "data")
-	if err := s.initdb(ctx); err != nil {
-		return nil, errors.Join(err, s.Close())
 	}
 	if err := s.StartAgain(ctx); err != nil {
 		return nil, errors.Join(err, s.Close())

@@ -9,6 +9,8 @@ import (
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
+
+	"everpage/wal/pg"
 )
 
 // Of is a server that somebody else runs, by the directory of its Unix socket. It can be asked, but neither started nor stopped.
@@ -107,6 +109,15 @@ func (s *Server) CurrentLSN(ctx context.Context) (string, error) {
 		return "", err
 	}
 	return rows[0][0], nil
+}
+
+// Position is CurrentLSN as a number.
+func (s *Server) Position(ctx context.Context) (pg.LSN, error) {
+	text, err := s.CurrentLSN(ctx)
+	if err != nil {
+		return 0, err
+	}
+	return pg.ParseLSN(text)
 }
 
 // FlushedLSN returns up to where a primary's WAL is on disk. It may lie inside a record.

@@ -72,7 +72,7 @@ func (h *History) follow(ctx context.Context, primary *pgtest.Server, o Options)
 	if err := primary.Basebackup(ctx, h.base); err != nil {
 		return err
 	}
-	if h.From, err = position(ctx, primary); err != nil {
+	if h.From, err = primary.Position(ctx); err != nil {
 		return err
 	}
 	o.Workload.Dir = filepath.Join(h.dir, "workload")
@@ -81,7 +81,7 @@ func (h *History) follow(ctx context.Context, primary *pgtest.Server, o Options)
 		return err
 	}
 	h.Marks, h.locations = result.Marks, result.Tablespaces
-	if h.To, err = position(ctx, primary); err != nil {
+	if h.To, err = primary.Position(ctx); err != nil {
 		return err
 	}
 	if err := WaitReadable(ctx, h.Node, h.To); err != nil {
@@ -111,14 +111,6 @@ func (h *History) Close() {
 	}
 }
 
-func position(ctx context.Context, s *pgtest.Server) (pg.LSN, error) {
-	text, err := s.CurrentLSN(ctx)
-	if err != nil {
-		return 0, err
-	}
-	return pg.ParseLSN(text)
-}
-
 // readableTimeout bounds how long a node may be behind.
 const readableTimeout = 3 * time.Minute
 
@@ -144,7 +136,7 @@ func WaitReadable(ctx context.Context, n *nodetest.Node, at pg.LSN) error {
 // PREPAREs and then from the records of the workload's sections in turn, the last one first, as some are short. A stock server that is recovered to
 // such an LSN has replayed exactly the records that end at or before it.
 func (h *History) Boundaries(r *rand.Rand, n int) ([]pg.LSN, error) {
-	ends, prepares, err := h.recordEnds()
+	ends, prepares, err := RecordEnds(h.wal, h.From, h.To)
 	if err != nil {
 		return nil, err
 	}
@@ -179,9 +171,9 @@ func (h *History) Boundaries(r *rand.Rand, n int) ([]pg.LSN, error) {
 	return drawn, nil
 }
 
-// recordEnds are the ends of all records between From and To, and of those that prepare a transaction.
-func (h *History) recordEnds() (ends, prepares []pg.LSN, err error) {
-	reader, closer, err := waldump.Open(h.wal, h.From, h.To)
+// RecordEnds are the ends of all records between two LSNs in a directory of WAL, and of those that prepare a transaction.
+func RecordEnds(dir string, from, to pg.LSN) (ends, prepares []pg.LSN, err error) {
+	reader, closer, err := waldump.Open(dir, from, to)
 	if err != nil {
 		return nil, nil, err
 	}

@@ -10,12 +10,10 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"strings"
 	"sync"
 	"syscall"
 	"time"
 
-	"everpage/deploy/postgres"
 	"everpage/deploy/test/pgtest"
 )
 
@@ -26,24 +24,10 @@ var versitygwScript string
 var minioScript string
 
 // Fetch returns the server's binary, building it first when it is absent.
-func Fetch(ctx context.Context) (string, error) { return fetch(ctx, versitygwScript) }
+func Fetch(ctx context.Context) (string, error) { return pgtest.FetchTool(ctx, versitygwScript) }
 
 // FetchMinIO returns the binary of a server with lifecycle rules and Object Lock, installing it first when it is absent.
-func FetchMinIO(ctx context.Context) (string, error) { return fetch(ctx, minioScript) }
-
-func fetch(ctx context.Context, script string) (string, error) {
-	cache, err := postgres.CacheDir(ctx)
-	if err != nil {
-		return "", err
-	}
-	cmd := exec.CommandContext(ctx, "bash", "-c", script, "fetch.sh", cache)
-	var stdout, stderr bytes.Buffer
-	cmd.Stdout, cmd.Stderr = &stdout, &stderr
-	if err := cmd.Run(); err != nil {
-		return "", fmt.Errorf("fetch the S3 server: %w: %s", err, strings.TrimSpace(stderr.String()))
-	}
-	return strings.TrimSpace(stdout.String()), nil
-}
+func FetchMinIO(ctx context.Context) (string, error) { return pgtest.FetchTool(ctx, minioScript) }
 
 // Keys of the server's only user.
 const (

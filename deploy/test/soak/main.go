@@ -47,11 +47,8 @@ func run(ctx context.Context, binary string, duration, retention time.Duration, 
 	if binary, err = filepath.Abs(binary); err != nil {
 		return err
 	}
-	dir, err := os.MkdirTemp("", "everpage-soak-")
+	dir, err := pgtest.TempDir("", "everpage-soak-")
 	if err != nil {
-		return err
-	}
-	if err := os.Chmod(dir, 0o755); err != nil { // the server runs as another user
 		return err
 	}
 	fmt.Fprintf(out, "# seed %d, PostgreSQL %d, %s, %d CPUs, %s with a retention of %s\n", seed, pgtest.DefaultMajor, runtime.Version(), runtime.NumCPU(), duration, retention)

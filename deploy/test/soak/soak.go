@@ -13,7 +13,6 @@ import (
 	"everpage/deploy/test/pgtest"
 	"everpage/deploy/test/restoretest"
 	"everpage/pageapi"
-	"everpage/wal/pg"
 	"everpage/wal/retry"
 )
 
@@ -72,7 +71,7 @@ func soak(ctx context.Context, o options) (r *result, err error) {
 		return nil, errors.Join(err, s.stop())
 	}
 	defer func() { err = errors.Join(err, s.stop()) }()
-	began, err := s.position(ctx)
+	began, err := s.primary.Position(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -90,7 +89,7 @@ func soak(ctx context.Context, o options) (r *result, err error) {
 		cancel()
 		return nil, fmt.Errorf("seed %d: %w\nlog of the node:\n%s", o.seed, err, s.node.Log())
 	}
-	ended, err := s.position(ctx)
+	ended, err := s.primary.Position(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -163,15 +162,6 @@ func (s *soaking) stop() (err error) {
 		err = errors.Join(err, s.primary.Close())
 	}
 	return err
-}
-
-// position is the end of the primary's WAL.
-func (s *soaking) position(ctx context.Context) (pg.LSN, error) {
-	text, err := s.primary.CurrentLSN(ctx)
-	if err != nil {
-		return 0, err
-	}
-	return pg.ParseLSN(text)
 }
 
 // rounds looks at everything, over and over, until the load has ended.
