@@ -4,7 +4,6 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"strings"
 	"testing"
 	"time"
 
@@ -69,11 +68,6 @@ func TestPrimaryGuide_Slow(t *testing.T) {
 	bin := machinePrograms(t)
 	t.Parallel()
 	addHAProxy(t, bin)
-	// testdata/systemctl expands only the first %i of a line.
-	instance := strings.ReplaceAll(readFile(t, "deploy/systemd/everpage-primary@.service"), "%i", "shop16")
-	if err := os.WriteFile(filepath.Join(bin, "units/everpage-primary@.service"), []byte(instance), 0o644); err != nil {
-		t.Fatal(err)
-	}
 	machines := []string{"db", "db1", "db2", "node1", "proxy"}
 	r := newReader(t, bin, machines...)
 	for _, machine := range machines {
