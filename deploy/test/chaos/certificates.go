@@ -6,6 +6,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 )
 
 // certificateEnv names the certificate that commands show, and nodetest's clients. Nodes are not to have it: they would show it, too.
@@ -15,7 +16,8 @@ func (r *run) token() string { return filepath.Join(r.o.dir, "token") }
 
 // onMachine runs a command in the network of a node, where it needs no certificate.
 func (r *run) onMachine(ctx context.Context, node int, server string, args ...string) ([]byte, error) {
-	cmd := exec.CommandContext(ctx, "ip", append([]string{"netns", "exec", r.net.Namespace(node), r.o.binary, "--server", server}, args...)...)
+	line := slices.Concat(r.net.Enter(node), []string{r.o.binary, "--server", server}, args)
+	cmd := exec.CommandContext(ctx, line[0], line[1:]...)
 	cmd.Env = append(os.Environ(), certificateEnv+"=", "EVERPAGE_INSECURE=false")
 	out, err := cmd.Output()
 	if exit, ok := err.(*exec.ExitError); ok {

@@ -3,6 +3,7 @@ package main
 import (
 	"fmt"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -92,6 +93,32 @@ func TestOpenClusterGetsCertificatesAcrossMachines_Slow(t *testing.T) {
 	list, err := first.Members(ctx)
 	if err != nil || len(list) != nodeCount+1 {
 		t.Errorf("nodes %+v: %v", list, err)
+	}
+}
+
+// A mount namespace of its own would keep copies of the FUSE mounts of other tests, which could then not end.
+func TestNodesShareTheMountsOfTheHost_Slow(t *testing.T) {
+	needMachines(t)
+	network, err := netns.New(t.Context(), os.Getpid()%10000, 1)
+	if err != nil {
+		t.Fatal(err)
+	}
+	r := &run{net: network}
+	t.Cleanup(func() {
+		if err := r.close(); err != nil {
+			t.Error(err)
+		}
+	})
+	const namespace = "/proc/self/ns/mnt"
+	want, err := os.Readlink(namespace)
+	if err != nil {
+		t.Fatal(err)
+	}
+	var node nodetest.Config
+	r.place(0, &node)
+	line := append(node.Command, "readlink", "-n", namespace)
+	if got, err := exec.CommandContext(t.Context(), line[0], line[1:]...).CombinedOutput(); err != nil || string(got) != want {
+		t.Errorf("a node runs in %s, want %s; error: %v", got, want, err)
 	}
 }
 

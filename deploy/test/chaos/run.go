@@ -215,7 +215,7 @@ func (r *run) start(ctx context.Context) (err error) {
 // place has a node run in its own network.
 func (r *run) place(i int, c *nodetest.Config) {
 	c.Host = r.net.Address(i)
-	c.Command = []string{"ip", "netns", "exec", r.net.Namespace(i)}
+	c.Command = r.net.Enter(i)
 }
 
 // server says how a primary runs, and what may become one.

@@ -64,7 +64,8 @@ func (n *Network) Namespace(machine int) string { return fmt.Sprintf("%s-%d", n.
 // Address returns the IP address of a machine.
 func (n *Network) Address(machine int) string { return fmt.Sprintf("%s.%d", n.subnet, 11+machine) }
 
-// Enter returns the words that make a command run on a machine. It shares the mounts of the host.
+// Enter returns the words that make a command run on a machine. It shares the mounts of the host, whereas "ip netns exec"
+// would copy them. The FUSE mounts of other tests could then not end before the command does.
 func (n *Network) Enter(machine int) []string {
 	return []string{"nsenter", "--net=/var/run/netns/" + n.Namespace(machine)}
 }
@@ -103,7 +104,8 @@ func (n *Network) Rules(ctx context.Context, machine int, in, out string, addres
 		fmt.Fprintln(&script, "}")
 	}
 	fmt.Fprintln(&script, "}")
-	cmd := exec.CommandContext(ctx, "ip", "netns", "exec", n.Namespace(machine), "nft", "-f", "-")
+	line := append(n.Enter(machine), "nft", "-f", "-")
+	cmd := exec.CommandContext(ctx, line[0], line[1:]...)
 	cmd.Stdin = strings.NewReader(script.String())
 	if out, err := cmd.CombinedOutput(); err != nil {
 		return fmt.Errorf("nft: %w: %s", err, out)
@@ -113,7 +115,7 @@ func (n *Network) Rules(ctx context.Context, machine int, in, out string, addres
 
 // Heal removes a machine's rules.
 func (n *Network) Heal(ctx context.Context, machine int) error {
-	return command(ctx, "ip netns exec "+n.Namespace(machine)+" nft delete table inet chaos")
+	return command(ctx, strings.Join(n.Enter(machine), " ")+" nft delete table inet chaos")
 }
 
 // Others returns the addresses of all other machines.
