@@ -77,7 +77,8 @@ func (b *bench) rereplicate(ctx context.Context) (err error) {
 	return nil
 }
 
-// restored waits until one of the nodes is given up and the others have so many full replicas, and tells since the first was seen on its way, and how many at once.
+// restored waits until one of the nodes is given up and the others have so many full replicas, and tells since the
+// first was seen on its way, and how many at once.
 func restored(ctx context.Context, n *nodetest.Node, nodes, replicas int) (took time.Duration, seen int, err error) {
 	var since time.Time
 	for {

@@ -140,8 +140,9 @@ func (x *run) cutOff(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		// A new leader, which can't see what the store has, can't tell the lag. An object that got there without an answer makes less be lost than is shown, and a whole
-		// segment may end with the beginning of a record. Then it is done anew: what is lost is to be held against what is shown to the byte.
+		// A new leader, which can't see what the store has, can't tell the lag. An object that got there without an answer
+		// makes less be lost than is shown, and a whole segment may end with the beginning of a record. Then it is done
+		// anew: what is lost is to be held against what is shown to the byte.
 		if now == leader && stored == b.Archive.End && stored%wal.DefaultSegmentSize != 0 {
 			return nil
 		}

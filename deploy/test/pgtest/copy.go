@@ -189,7 +189,7 @@ func (s *Server) KeepWAL(dst string) error {
 	for _, e := range entries {
 		name := e.Name()
 		history := strings.HasSuffix(name, ".history")
-		if !history && !isSegment(name) || have[name] && name != newest {
+		if (!history && !isSegment(name)) || (have[name] && name != newest) {
 			continue
 		}
 		fresh := filepath.Join(dst, "."+name+".new")
