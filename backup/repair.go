@@ -44,6 +44,7 @@ func (u *Uploader) Repair(ctx context.Context, suspects []string) (Repairs, erro
 func (u *Uploader) repair(ctx context.Context, suspects []string, r *Repairs) error {
 	defer u.setBegan(time.Time{})
 	clear(u.blocks)
+	clear(u.files)
 	clear(u.releases)
 	a, err := newAudit(ctx, u.opt.Store, suspects)
 	if err != nil {

@@ -194,5 +194,8 @@ func AddKey(path, name string) error {
 	if err == nil {
 		err = f.Sync()
 	}
-	return errors.Join(err, f.Close())
+	if err := errors.Join(err, f.Close()); err != nil {
+		return err
+	}
+	return disk.Sync(filepath.Dir(path)) // the file may be new
 }

@@ -8,8 +8,9 @@ import (
 // bySeverity names the checks from the worst fault to the mildest: what is lost or about to be, what keeps commits from
 // being recorded, what weakens the redundancy, and the rest. Other checks come last.
 var bySeverity = []string{
-	"sources", "archive", "damage", "slots", "primary", "mounts", "disk", "nodes", "replicas", "object store", "lag",
-	"secrets", "store key", "duties", "leases", "masking", "certificates", "versions", "clocks", "proof",
+	"sources", "archive", "commits", "damage", "slots", "primary", "base backup", "failover", "mounts", "kept files",
+	"disk", "nodes", "replicas", "object store", "lag", "secrets", "store key", "duties", "leases", "masking", "certificates",
+	"versions", "clocks", "proof",
 }
 
 func rankOf(check string) int {

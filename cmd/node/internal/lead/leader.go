@@ -266,14 +266,14 @@ func (l *leader) dropSlots(ctx context.Context, s *cluster.State) error {
 		case l.told[slot]:
 			continue
 		}
-		l.opt.Follower.Warn(fmt.Sprintf("node %s has been unreachable for %s: its slot %s was dropped so that the primary does not retain WAL for it; "+
-			"when the node returns, it fetches the WAL from other nodes",
-			x.Name, gone.Round(time.Second), slot))
 		if err := follow.DropSlot(ctx, l.opt.Connector, fsm.LeftSlot{Slot: slot, Conninfo: s.Follow.Conninfo}, line); err != nil {
 			errs = append(errs, fmt.Errorf("replication slot %s of unreachable node %s: %w", slot, x.Name, err))
 			continue
 		}
 		l.told[slot] = true
+		l.opt.Follower.Warn(fmt.Sprintf("node %s has been unreachable for %s: its slot %s was dropped so that the primary does not retain WAL for it; "+
+			"when the node returns, it fetches the WAL from other nodes",
+			x.Name, gone.Round(time.Second), slot))
 	}
 	return errors.Join(errs...)
 }

@@ -139,6 +139,9 @@ func (k *Keeper) unrecovered(s *cluster.State) map[string]error {
 	notes := map[string]error{}
 	entries, _ := os.ReadDir(filepath.Join(k.opt.Dir, unrecoveredDir)) // it rarely exists
 	for _, entry := range entries {
+		if command.CheckBranchName(entry.Name()) != nil { // a crash has left a temporary file
+			continue
+		}
 		path := filepath.Join(k.opt.Dir, unrecoveredDir, entry.Name())
 		if s.Named.Name(entry.Name()) != nil {
 			_ = os.Remove(path) // the next call retries

@@ -7,6 +7,7 @@ name=$1 dir=$2 bin=$3
 [ $$ = 1 ] || { echo "machine.sh must be process 1 of new namespaces" >&2; exit 2; }
 
 mount --make-rprivate /
+umount --all --lazy --no-canonicalize --types fuse.everpage # these copies would keep the mounts of other tests from ending
 mount -t proc proc /proc
 mkdir -p "$dir/etc"
 mount -t tmpfs tmpfs "$dir/etc"
