@@ -2,6 +2,7 @@ package pageapi
 
 import (
 	"context"
+	"slices"
 	"time"
 
 	"google.golang.org/grpc"
@@ -105,14 +106,10 @@ func (c *Client) relations(ctx context.Context, at *Position, fn func(pg.RelFork
 		begin: func() { seen = 0 },
 		each: func(m *pb.ListRelationsResponse) error {
 			at.LSN = pg.LSN(m.Lsn)
-			packed := m.Packed
-			for _, r := range m.Relations {
-				packed = append(packed, r.Rel.GetSpc(), r.Rel.GetDb(), r.Rel.GetRel(), r.Rel.GetFork(), r.Blocks)
-			}
-			if len(packed)%packedRelation != 0 {
+			if len(m.Packed)%packedRelation != 0 {
 				return Errorf(Corrupt, "the list of relations ends in the middle of an entry")
 			}
-			for r := packed; len(r) > 0; r = r[packedRelation:] {
+			for r := range slices.Chunk(m.Packed, packedRelation) {
 				if seen++; seen <= told {
 					continue
 				}

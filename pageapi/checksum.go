@@ -30,7 +30,7 @@ func pagesChecksum(source string, at Position, rel pg.RelFork, blocks []pg.Block
 		d.Write(b[:])
 	}
 	d.Write(pages)
-	if source != DefaultSource { // older releases have only that one
+	if source != DefaultSource { // as docs/reference/page-api.md specifies
 		d.WriteString(source)
 	}
 	return d.Sum64()

@@ -46,21 +46,8 @@ type Client struct {
 	learn    retry.Mutex // held while the map is fetched, so that it is fetched once
 	created  time.Time   // the zero of the client's clock
 	budget   hedgeBudget
-	alarms   alarms // of the reads that may be hedged or abandoned
-	counts   struct{ requests, hedges, wrongOwner, suspects atomic.Uint64 }
-}
-
-// Stats holds a client's cumulative counters.
-type Stats struct {
-	Requests   uint64 // page requests, each to one owner
-	Hedges     uint64 // requests that were sent to a second replica, since the first was slow
-	WrongOwner uint64 // responses from nodes that no longer own the page
-	Suspects   uint64 // times that a node was marked unresponsive
-}
-
-// Stats returns the client's counters.
-func (c *Client) Stats() Stats {
-	return Stats{c.counts.requests.Load(), c.counts.hedges.Load(), c.counts.wrongOwner.Load(), c.counts.suspects.Load()}
+	alarms   alarms                                             // of the reads that may be hedged or abandoned
+	counts   struct{ requests, hedges, suspects atomic.Uint64 } // for tests
 }
 
 // NewClient returns a client for the cluster of the nodes at the given addresses (host:port). One of them must be on

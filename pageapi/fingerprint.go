@@ -141,7 +141,7 @@ type binding struct {
 }
 
 // Bind makes the client accept pages, SLRU segments, sizes and states only from nodes that have the history of a
-// fingerprint up to its position. Other nodes cause a *LostError. Nodes of releases without fingerprints are accepted.
+// fingerprint up to its position. Other nodes cause a *LostError.
 func (c *Client) Bind(at Position, f Fingerprint) {
 	if old := c.bound.Load(); old == nil || *old != (binding{at, f}) {
 		c.bound.Store(&binding{at, f})

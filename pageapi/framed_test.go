@@ -112,7 +112,7 @@ func TestRestartedNode(t *testing.T) {
 		all.Go(read)
 	}
 	all.Wait()
-	if n := c.Stats().Suspects; n != 0 {
+	if n := c.counts.suspects.Load(); n != 0 {
 		t.Errorf("the node was suspect %d times", n)
 	}
 }

@@ -20,7 +20,7 @@ func TestLossNeedsEveryReplica(t *testing.T) {
 		{"all replicas", 3, []error{lost, lost, lost}, true},
 		{"a slow replica", 2, []error{lost, errBehind, lost, errBehind, lost, lost}, true},
 		{"an unreachable replica", 2, []error{lost, errRefused, lost, errRefused}, false},
-		{"a replica of an older release", 2, []error{lost, errCorrupt, lost, errCorrupt}, false},
+		{"a replica with other damage", 2, []error{lost, errCorrupt, lost, errCorrupt}, false},
 		{"a replica that cannot reach the object store", 2, []error{errNotOwner, lost, errNotOwner, lost}, false},
 	} {
 		var policy chunkPolicy

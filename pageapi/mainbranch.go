@@ -24,7 +24,7 @@ type mainBranch struct {
 const mainFresh = time.Second
 
 // precedes reports whether a node's main is newer. Main moves to a lower number when the cluster goes back to an earlier
-// server. Nodes of older releases tell no epoch; among their reports the highest number wins.
+// server. Among reports without an epoch, the highest number wins.
 func (m *mainBranch) precedes(number uint32, epoch uint64) bool {
 	return epoch > m.epoch || (epoch == 0 && number > m.number.Load())
 }

@@ -30,7 +30,7 @@ func wholeCluster(id string) string {
 	return whole
 }
 
-// differ reports whether two IDs are known to be of different clusters. Older releases tell none.
+// differ reports whether two IDs are known to be of different clusters. An empty ID is unknown.
 func differ(a, b string) bool { return a != "" && b != "" && wholeCluster(a) != wholeCluster(b) }
 
 // seedRank says how likely it is that a seed's cluster is the one that the user means.

@@ -250,7 +250,7 @@ func newTestClient(t testing.TB, addresses ...string) *Client {
 type fakeNode struct {
 	fakePages
 	address string
-	cluster Cluster // nil: as an older release
+	cluster Cluster // nil: it tells no identity
 	server  *grpc.Server
 	end     context.CancelFunc
 	conns   *connections

@@ -134,7 +134,6 @@ type query struct {
 	rel    pg.RelFork
 	blocks []pg.BlockNumber
 	dst    []byte
-	epoch  uint64 // of the map by which it was routed
 	wait   time.Duration
 	source string     // empty: the request names none
 	accept acceptFunc // nil accepts all

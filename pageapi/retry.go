@@ -119,16 +119,13 @@ func (c *Client) readChunk(ctx context.Context, q *query) (pg.LSN, error) {
 			f = classify(r.errNoOwner(key))
 		} else {
 			var limit time.Duration
-			n, q.epoch = r.replicas[r.current], r.shardMap.Epoch
+			n = r.replicas[r.current]
 			q.wait, limit = policy.limits(len(r.replicas), len(q.blocks), time.Duration(timeoutMS(ctx))*time.Millisecond)
 			lsn, err := c.attempt(ctx, n, r.alternative(), q, limit)
 			if err == nil {
 				return lsn, nil
 			}
 			f = classify(err)
-		}
-		if f.kind == wrongOwner {
-			c.counts.wrongOwner.Add(1)
 		}
 		if f.reportsLoss() {
 			reporters = append(reporters, n)

@@ -121,7 +121,7 @@ func TestReadsGoOnWhenANodeHangs(t *testing.T) {
 	nodes[0].stop()
 	before := nodes[1].reads.Load() + nodes[2].reads.Load()
 	until(t, "the others are read from", func() bool {
-		return nodes[1].reads.Load()+nodes[2].reads.Load() > before+500 && c.Stats().Suspects > 0
+		return nodes[1].reads.Load()+nodes[2].reads.Load() > before+500 && c.counts.suspects.Load() > 0
 	})
 	if c := nodes[0].hung.Swap(nil); c != nil {
 		close(*c)
@@ -204,6 +204,13 @@ func TestANodeThatAcceptsAndNeverAnswers(t *testing.T) {
 	}
 }
 
+func expectHedgesWithinBudget(t *testing.T, c *Client) {
+	t.Helper()
+	if hedges, requests := c.counts.hedges.Load(), c.counts.requests.Load(); hedges > requests/20+hedgeSaved/100 {
+		t.Errorf("%d hedges of %d requests", hedges, requests)
+	}
+}
+
 // Slow answers are asked of another replica, but not more than the budget allows.
 func TestSlowReadsAreHedgedWithinTheBudget(t *testing.T) {
 	nodes, _ := newCluster(t, 2)
@@ -213,7 +220,7 @@ func TestSlowReadsAreHedgedWithinTheBudget(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	before, asked := c.Stats(), nodes[0].reads.Load()
+	before, asked := c.counts.hedges.Load(), nodes[0].reads.Load()
 	nodes[0].slow.Store(int64(60 * time.Millisecond))
 	for i := range pg.BlockNumber(200) {
 		if err := readOne(t.Context(), c, 500, i); err != nil {
@@ -221,13 +228,10 @@ func TestSlowReadsAreHedgedWithinTheBudget(t *testing.T) {
 		}
 	}
 	nodes[0].slow.Store(0)
-	after := c.Stats()
-	if after.Hedges == before.Hedges && nodes[0].reads.Load() > asked { // on a busy machine it may count as slow before it is
+	if c.counts.hedges.Load() == before && nodes[0].reads.Load() > asked { // on a busy machine it may count as slow before it is
 		t.Error("nothing was hedged")
 	}
-	if after.Hedges > after.Requests/20+hedgeSaved/100 {
-		t.Errorf("%d hedges of %d requests", after.Hedges, after.Requests)
-	}
+	expectHedgesWithinBudget(t, c)
 }
 
 // Replicas are tried in the map's order, unless one is clearly slower, known to be behind, or suspect.
@@ -292,9 +296,7 @@ func TestAllReplicasSlowAreNotAskedTwice(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if s := c.Stats(); s.Hedges > s.Requests/20+hedgeSaved/100 {
-		t.Errorf("%+v: more hedges than the budget allows", s)
-	}
+	expectHedgesWithinBudget(t, c)
 }
 
 // A replica that is behind is not waited for while another has the LSN.
@@ -586,7 +588,7 @@ func TestCloseEndsRequests(t *testing.T) {
 	c := newTestClient(t, nodes[0].address)
 	done := make(chan error, 1)
 	go func() { done <- readOne(t.Context(), c, 5000, 1) }() // an LSN that nobody has
-	until(t, "the read is under way", func() bool { return c.Stats().Requests > 0 })
+	until(t, "the read is under way", func() bool { return c.counts.requests.Load() > 0 })
 	if err := c.Close(); err != nil {
 		t.Error(err)
 	}
@@ -932,8 +934,8 @@ func TestACancelledReadBlamesNoNode(t *testing.T) {
 	nodes[0].stop()
 	ctx, cancel := context.WithCancelCause(t.Context())
 	cancel(&transportError{err: Errorf(Unavailable, "another node is down")})
-	if err := readOne(ctx, c, 500, 0); err == nil || c.Stats().Suspects > 0 {
-		t.Errorf("error %v, %d nodes suspected", err, c.Stats().Suspects)
+	if err := readOne(ctx, c, 500, 0); err == nil || c.counts.suspects.Load() > 0 {
+		t.Errorf("error %v, %d nodes suspected", err, c.counts.suspects.Load())
 	}
 }
 

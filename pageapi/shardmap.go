@@ -44,7 +44,7 @@ func (c *Client) fetchMap(ctx context.Context, n *node) (*placement.Map, error) 
 	return c.learnMap(ctx, n, resp, false)
 }
 
-// clusterID is that of the current map; "" if there is none, or its nodes run a release that tells none.
+// clusterID is that of the current map; "" if there is none, or it came without an ID.
 func (c *Client) clusterID() string {
 	c.adopting.Lock()
 	defer c.adopting.Unlock()

@@ -8,8 +8,6 @@ import (
 // Changes holds all effects of one record. Its contents are valid until Reset, which keeps the memory for the next
 // record. Consumers must process the fields in declaration order.
 type Changes struct {
-	LSN pg.LSN // the record's end
-
 	DropSpaces    []pg.Oid       // dropped with all their directories
 	DropDatabases []DatabaseDir  // dropped with all their relations
 	CopyDatabases []DatabaseCopy // directories copied as they are just before this record (CREATE DATABASE … FILE_COPY)
@@ -105,7 +103,6 @@ type MetaChange struct {
 
 // Reset makes c ready for the next record.
 func (c *Changes) Reset() {
-	c.LSN = 0
 	c.DropSpaces = c.DropSpaces[:0]
 	c.DropDatabases = c.DropDatabases[:0]
 	c.CopyDatabases = c.CopyDatabases[:0]

@@ -29,7 +29,7 @@ const maxKeptMain = 16 << 20
 // know the records of an extension's resource manager: their pages are damaged, and nothing is kept for them.
 func Contain(rec *wal.Record, st *ControlState, cause error, ch *Changes) {
 	ch.Reset()
-	ch.LSN, ch.Unredone = rec.End, cause
+	ch.Unredone = cause
 	if rec.Rmgr >= wal.FirstCustomRmgr || len(rec.Main) > maxKeptMain {
 		if rec.Rmgr < wal.FirstCustomRmgr {
 			ch.Reach = ch.reach(rec)

@@ -54,9 +54,6 @@ const (
 // ControlGroups is a set of groups, a bit each.
 type ControlGroups uint8
 
-// AllControlGroups has every group.
-const AllControlGroups = ControlGroups(1<<ControlXID | 1<<ControlMulti | 1<<ControlRest)
-
 // Has reports whether g is in the set.
 func (s ControlGroups) Has(g ControlGroup) bool { return s>>g&1 != 0 }
 

@@ -47,6 +47,8 @@ func checkpoint(major pg.Major, info uint8, cp pg.CheckPoint) *wal.Record {
 	return record(major, wal.RmXLOG, info, 0, cp.Encode(major))
 }
 
+const allControlGroups = ControlGroups(1<<ControlXID | 1<<ControlMulti | 1<<ControlRest)
+
 // Pitfall: an online checkpoint says nothing of the next OID.
 func TestCheckpoints(t *testing.T) {
 	cp := pg.CheckPoint{
@@ -70,7 +72,7 @@ func TestCheckpoints(t *testing.T) {
 			t.Errorf("%d: online: %+v, want %+v", m, s, want)
 		}
 		s = start
-		if g, err := s.Redo(checkpoint(m, 0x00, cp)); err != nil || g != AllControlGroups {
+		if g, err := s.Redo(checkpoint(m, 0x00, cp)); err != nil || g != allControlGroups {
 			t.Errorf("%d: shutdown: groups %b, %v", m, g, err)
 		}
 		want.NextXID, want.NextOid, want.NextMulti, want.NextMultiOffset = 900, 17000, 20, 40
@@ -83,7 +85,7 @@ func TestCheckpoints(t *testing.T) {
 	s.NextXID, s.NextMulti, s.NextMultiOffset = 0xFFFFFFF0, 0xFFFFFFF0, 0xFFFFFFF0
 	ahead := cp
 	ahead.NextXID, ahead.NextMulti, ahead.NextMultiOffset = 1<<32|5, 7, 9
-	if g, err := s.Redo(checkpoint(15, 0x10, ahead)); err != nil || g != AllControlGroups || s.NextXID != 1<<32|5 || s.NextMulti != 7 || s.NextMultiOffset != 9 {
+	if g, err := s.Redo(checkpoint(15, 0x10, ahead)); err != nil || g != allControlGroups || s.NextXID != 1<<32|5 || s.NextMulti != 7 || s.NextMultiOffset != 9 {
 		t.Errorf("groups %b, %v, %+v", g, err, s)
 	}
 	// Oldest ids only move forwards at an online checkpoint; oldestXid may be set back by a shutdown one.

@@ -314,7 +314,7 @@ func TestNoAllocation(t *testing.T) {
 		for i := range ch.Pages {
 			if c := &ch.Pages[i]; c.Delta.Part == 0 {
 				encoded = AppendDelta(encoded[:0], &c.Delta)
-				if _, err := (Redoer{15}).Redo(p, c.Key, ch.LSN, false, encoded); err != nil {
+				if _, err := (Redoer{15}).Redo(p, c.Key, rec.End, false, encoded); err != nil {
 					t.Fatal(err)
 				}
 			}

@@ -106,7 +106,7 @@ func tryRedo(t *testing.T, rec *wal.Record, st ControlState, pages map[pg.PageKe
 			copy(pages[c.Key], c.Image)
 			continue
 		}
-		if _, err := (Redoer{rec.Major}).Redo(pages[c.Key], c.Key, ch.LSN, c.Kind == KindInit, AppendDelta(nil, &c.Delta)); err != nil {
+		if _, err := (Redoer{rec.Major}).Redo(pages[c.Key], c.Key, rec.End, c.Kind == KindInit, AppendDelta(nil, &c.Delta)); err != nil {
 			return ch, err
 		}
 	}

@@ -124,7 +124,7 @@ func wholeWay(t *testing.T, major uint8, raw, content []byte) {
 			if len(base) >= 8 {
 				p.SetLSN(0)
 			}
-			_, _ = Redoer{rec.Major}.Redo(p, c.Key, ch.LSN, c.Kind == KindInit, AppendDelta(nil, &c.Delta))
+			_, _ = Redoer{rec.Major}.Redo(p, c.Key, rec.End, c.Kind == KindInit, AppendDelta(nil, &c.Delta))
 		}
 	}
 	var scratch CheckScratch

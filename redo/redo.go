@@ -121,7 +121,6 @@ func Extract(rec *wal.Record, st *ControlState, ch *Changes) (err error) {
 		}
 	}()
 	ch.Reset()
-	ch.LSN = rec.End
 	err = extract(rec, st, ch)
 	done = true
 	return err

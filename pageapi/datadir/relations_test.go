@@ -85,12 +85,9 @@ func testSorts(t *testing.T, major pg.Major) {
 
 // sharedCatalogs changes roles and locales, and returns a function that compares what is read with what the server said.
 func sharedCatalogs(t *testing.T, s *pgtest.Server) func(*cold) {
-	s.MustSQL(t, "postgres", "create role short login password 'a' valid until '2001-02-03 04:05:06+00'",
-		"create role forever replication password 'a' valid until 'infinity'", "create role nopassword valid until '2040-01-01 00:00+00'",
-		"update pg_authid set rolpassword = 'x' where rolname = 'short'", // a one-byte varlena header; SCRAM needs four
+	s.MustSQL(t, "postgres", "create role member login", "create role team replication",
 		"update pg_database set datcollate = 'xx_XX', datctype = 'yy_YY.UTF-8' where datname = 'plain'")
-	roles := s.MustSQL(t, "postgres", `select rolname, format('%s %s %s %s %s %s', oid, rolsuper::text, rolcanlogin::text, rolreplication::text,
-		rolpassword, extract(epoch from coalesce(nullif(rolvaliduntil, 'infinity'), '0001-01-01 00:00+00'))::int8) from pg_authid`)
+	roles := s.MustSQL(t, "postgres", "select rolname, format('%s %s %s', oid, rolsuper::text, rolcanlogin::text) from pg_authid")
 	return func(src *cold) {
 		list, err := pgcatalog.Roles(t.Context(), datadir.CatalogSource(src), src.end)
 		if err != nil || len(list) != len(roles) {
@@ -98,7 +95,7 @@ func sharedCatalogs(t *testing.T, s *pgtest.Server) func(*cold) {
 		}
 		got := map[string]string{}
 		for _, r := range list {
-			got[r.Name] = fmt.Sprintf("%d %t %t %t %s %d", r.Oid, r.Superuser, r.CanLogin, r.Replication, r.Secret, r.ValidUntil.Unix())
+			got[r.Name] = fmt.Sprintf("%d %t %t", r.Oid, r.Superuser, r.CanLogin)
 		}
 		for _, r := range roles {
 			if got[r[0]] != r[1] {

@@ -66,7 +66,7 @@ func testServerStarts(t *testing.T, major pg.Major) {
 	if err := datadir.Write(ctx, tree, dir, datadir.WriteOptions{Every: 1, Progress: func(p datadir.Progress) { last = p }}); err != nil {
 		t.Fatal(err)
 	}
-	if last.Bytes != tree.Bytes || last.Files != tree.Files || last.TotalBytes != tree.Bytes || tree.Files < 900 || last.Left != 0 {
+	if last.Bytes != tree.Bytes || last.Files != tree.Files || last.TotalBytes != tree.Bytes || tree.Files < 900 {
 		t.Errorf("progress ends with %+v, the tree has %d files of %d bytes", last, tree.Files, tree.Bytes)
 	}
 	if major == pgtest.DefaultMajor {

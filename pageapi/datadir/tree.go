@@ -58,9 +58,6 @@ type Options struct {
 	Reason string
 	// Purpose is appended to the reason by the client that reserves the timeline of a restore.
 	Purpose Purpose
-	// Begun, if set, is called as soon as the tree's Head is known, before relations are listed. It needs
-	// Configuration.
-	Begun func(*Tree) error
 	// Now is the timestamp for pg_control.
 	Now time.Time
 	// TablespaceTarget returns the target of a tablespace's link. If nil, all tablespaces become directories in
@@ -130,8 +127,8 @@ type Tree struct {
 	rest    bool
 }
 
-// InHead reports whether a server reads a path before it sets up its shared memory (PostmasterMain).
-func InHead(path string) bool {
+// inHead reports whether a server reads a path before it sets up its shared memory (PostmasterMain).
+func inHead(path string) bool {
 	switch path {
 	case "PG_VERSION", mainConf, autoConf, "global", ControlPath:
 		return true
@@ -139,16 +136,16 @@ func InHead(path string) bool {
 	return false
 }
 
-// Head returns the part of the tree that satisfies InHead, and pg_control separately. Write accepts the part like a
+// Head returns the part of the tree that satisfies inHead, and pg_control separately. Write accepts the part like a
 // whole tree.
 func (t *Tree) Head() (part *Tree, control *Entry) {
 	control = t.entries[slices.IndexFunc(t.entries, func(e *Entry) bool { return e.Path == ControlPath })]
-	return t.only(func(e *Entry) bool { return InHead(e.Path) && e != control }), control
+	return t.only(func(e *Entry) bool { return inHead(e.Path) && e != control }), control
 }
 
 // Rest returns the tree without its Head and the files of Forks. Write adds it to the directory that has the Head.
 func (t *Tree) Rest() *Tree {
-	p := t.only(func(e *Entry) bool { return !InHead(e.Path) })
+	p := t.only(func(e *Entry) bool { return !inHead(e.Path) })
 	p.rest = true
 	return p
 }
@@ -264,10 +261,6 @@ func Plan(ctx context.Context, src Source, o Options) (*Tree, error) {
 		b.tree.src = substituted{src, invalidating{src}}
 	}
 	steps := []func(context.Context) error{b.fixed, b.control, b.relations, b.slrus, b.small, b.config, b.inherited}
-	if o.Begun != nil {
-		begun := func(context.Context) error { return o.Begun(b.tree) }
-		steps = []func(context.Context) error{b.fixed, b.control, b.config, begun, b.relations, b.slrus, b.small}
-	}
 	for _, step := range steps {
 		if err := step(ctx); err != nil {
 			return nil, err

@@ -52,9 +52,6 @@ func (e *IncompleteError) Unwrap() error { return e.Err }
 type Progress struct {
 	Files, TotalFiles int
 	Bytes, TotalBytes int64
-	Elapsed           time.Duration
-	// Left is the estimated remaining time, or negative if unknown.
-	Left time.Duration
 }
 
 const (
@@ -77,7 +74,7 @@ func Write(ctx context.Context, t *Tree, dir string, o WriteOptions) error {
 	if err := Prepare(t, dir, o.Owner); err != nil {
 		return err
 	}
-	w := &writer{tree: t, dir: dir, o: o, started: time.Now()}
+	w := &writer{tree: t, dir: dir, o: o}
 	if w.o.Workers <= 0 {
 		w.o.Workers = 4
 	}
@@ -115,7 +112,6 @@ type writer struct {
 	tree     *Tree
 	dir      string
 	o        WriteOptions
-	started  time.Time
 	together bool // files are synced in the end, all at once
 
 	mu       sync.Mutex
@@ -422,9 +418,5 @@ func (w *writer) report(end bool) {
 		return
 	}
 	w.reported = now
-	p := Progress{Files: w.files, TotalFiles: w.tree.Files, Bytes: w.bytes, TotalBytes: w.tree.Bytes, Elapsed: now.Sub(w.started), Left: -1}
-	if w.bytes > 0 {
-		p.Left = time.Duration(float64(p.Elapsed) / float64(w.bytes) * float64(w.tree.Bytes-w.bytes))
-	}
-	w.o.Progress(p)
+	w.o.Progress(Progress{Files: w.files, TotalFiles: w.tree.Files, Bytes: w.bytes, TotalBytes: w.tree.Bytes})
 }

@@ -190,8 +190,3 @@ func (f *FS) Go(work func(context.Context)) {
 		f.served.Go(func() { work(f.mounted) })
 	}
 }
-
-// Hydrate makes all pages local while the server keeps running. The overlay is then an ordinary data directory.
-func (f *FS) Hydrate(ctx context.Context, progress func(done, total int64)) error {
-	return f.dir.Hydrate(ctx, progress)
-}

@@ -21,9 +21,6 @@ func Mount(context.Context, datadir.BlockReader, Options) (*FS, error) { return 
 // Wait fails.
 func (*FS) Wait() error { return errRequiresLinux }
 
-// Hydrate fails.
-func (*FS) Hydrate(context.Context, func(done, total int64)) error { return errRequiresLinux }
-
 // Abort fails.
 func Abort(string) error { return errRequiresLinux }
 

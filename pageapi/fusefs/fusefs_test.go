@@ -236,7 +236,7 @@ func TestHydrate(t *testing.T) {
 	}
 	want := remoteTable()
 	copy(want[pg.BlockSize+100:], "modified")
-	must(t, writeAt(f.mounted(table), []byte("modified"), pg.BlockSize+100), f.fs.Hydrate(t.Context(), func(int64, int64) {}))
+	must(t, writeAt(f.mounted(table), []byte("modified"), pg.BlockSize+100), f.fs.dir.Hydrate(t.Context(), func(int64, int64) {}))
 	f.unmount()
 	wantContent(t, f.local(table), want)
 	wantContent(t, f.local("global/pg_control"), []byte("control"))

@@ -61,10 +61,8 @@ type mount struct {
 	point, device string // the device as MAJOR:MINOR; "" if it is none of ours
 }
 
-func mounts() ([]mount, error) { return mountsOf("thread-self") }
-
-func mountsOf(process string) (all []mount, err error) {
-	b, err := os.ReadFile("/proc/" + process + "/mountinfo")
+func mounts() (all []mount, err error) {
+	b, err := os.ReadFile("/proc/thread-self/mountinfo")
 	unescape := strings.NewReplacer(`\040`, " ", `\011`, "\t", `\012`, "\n", `\134`, `\`)
 	for line := range strings.Lines(string(b)) {
 		if f := strings.Fields(line); len(f) > 4 {

@@ -206,7 +206,7 @@ func compareRandomly(t *testing.T, r *rand.Rand, f *fixture) {
 		switch n := r.IntN(500); {
 		case n == 0:
 			log = append(log, "hydrate")
-			must(t, f.fs.Hydrate(t.Context(), nil))
+			must(t, f.fs.dir.Hydrate(t.Context(), nil))
 		case n < 5:
 			log = append(log, "remount")
 			mount.closeAll()

@@ -44,7 +44,7 @@ func TestWriteIsStoredOrFails(t *testing.T) {
 			t.Cleanup(func() { must(t, unix.Unmount(f.Overlay, unix.MNT_DETACH)) })
 			f.create(t)
 			if c.complete {
-				must(t, f.fs.Hydrate(t.Context(), nil))
+				must(t, f.fs.dir.Hydrate(t.Context(), nil))
 			}
 			var st unix.Statfs_t
 			must(t, unix.Statfs(f.Overlay, &st))
@@ -154,7 +154,7 @@ func TestAttributesOfRemoteFiles(t *testing.T) {
 	if remote.Blocks*512 < remote.Size || remote.Mtime.Sec != created.Unix() {
 		t.Errorf("a remote file has %d blocks, and was modified at %d", remote.Blocks, remote.Mtime.Sec)
 	}
-	must(t, f.fs.Hydrate(t.Context(), nil))
+	must(t, f.fs.dir.Hydrate(t.Context(), nil))
 	if fetched := stat(); fetched.Mtime != remote.Mtime || fetched.Ctime != remote.Ctime {
 		t.Error("fetching has changed the times")
 	}
@@ -175,6 +175,6 @@ func TestReplacedControlFileStaysHidden(t *testing.T) {
 	if overlay.Complete(f.Overlay) {
 		t.Error("the overlay counts as complete while pages are missing")
 	}
-	must(t, f.fs.Hydrate(t.Context(), nil))
+	must(t, f.fs.dir.Hydrate(t.Context(), nil))
 	wantContent(t, f.local(control), []byte("new"))
 }

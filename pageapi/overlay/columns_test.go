@@ -33,10 +33,8 @@ func TestDifferenceOfALoadedPageIsSmall(t *testing.T) {
 		heap.Tuple(page[at:]).SetField3(4)
 		heap.Tuple(page[at:]).SetInfomask(heap.XminCommitted)
 	}
-	for version, most := range map[int]int{evictionFormat: 700, columnsFormat: 64} {
-		if diff, ok := differenceOf(0, page, remote, version); !ok || len(diff.xor) > most {
-			t.Errorf("format %d: %d bytes, want at most %d", version, len(diff.xor), most)
-		}
+	if diff, ok := differenceOf(0, page, remote); !ok || len(diff.xor) > 64 {
+		t.Errorf("%d bytes, want at most 64", len(diff.xor))
 	}
 }
 
@@ -52,7 +50,7 @@ func TestColumnsAllowAnyLinePointers(t *testing.T) {
 		for range 100 {
 			page[r.IntN(pg.BlockSize)]++
 		}
-		diff, ok := differenceOf(0, page, remote, columnsFormat)
+		diff, ok := differenceOf(0, page, remote)
 		if !ok || !diff.apply(remote) || !bytes.Equal(remote, page) {
 			t.Fatal("the page was not rebuilt")
 		}

@@ -123,5 +123,5 @@ func (c *comparison) reduce(block pg.BlockNumber, page, remote pg.Page) (diff di
 	if c.server.standby && c.file.dir.o.DropHints && addsOnlyHints(page, remote) {
 		copy(page, remote)
 	}
-	return differenceOf(block, page, remote, logFormat)
+	return differenceOf(block, page, remote)
 }

@@ -12,14 +12,14 @@ import (
 // Create writes a tree without its relation pages. dir must be absent or empty. Unless the overlay is disposable, the
 // caller must sync it before it is relied on. owner is as in datadir.WriteOptions.
 func Create(ctx context.Context, t *datadir.Tree, from Origin, dir string, owner *datadir.Owner) error {
-	if err := Begin(ctx, t, from, dir, owner); err != nil {
+	if err := writeHead(ctx, t, from, dir, owner); err != nil {
 		return err
 	}
-	return Finish(ctx, t, dir, owner)
+	return writeRest(ctx, t, dir, owner)
 }
 
-// Begin returns the first half of Create: it writes the configuration, pg_control and the origin.
-func Begin(ctx context.Context, t *datadir.Tree, from Origin, dir string, owner *datadir.Owner) error {
+// writeHead is the first half of Create: it writes the configuration, pg_control and the origin.
+func writeHead(ctx context.Context, t *datadir.Tree, from Origin, dir string, owner *datadir.Owner) error {
 	part, control := t.Head()
 	if err := datadir.Write(ctx, part, dir, datadir.WriteOptions{Owner: owner, Unsynced: true}); err != nil {
 		return err
@@ -59,8 +59,8 @@ func writeMeta(d disk, control, origin []byte, owner *datadir.Owner) error {
 	return replaceFile(d, originFile, origin)
 }
 
-// Finish returns the second half of Create: it writes the other files, and last the list of relations.
-func Finish(ctx context.Context, t *datadir.Tree, dir string, owner *datadir.Owner) error {
+// writeRest is the second half of Create: it writes the other files, and last the list of relations.
+func writeRest(ctx context.Context, t *datadir.Tree, dir string, owner *datadir.Owner) error {
 	origin, err := ReadOrigin(dir)
 	if err != nil {
 		return err

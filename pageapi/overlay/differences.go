@@ -31,16 +31,13 @@ type xorBuffer struct{ plain, encoded [4 * pg.BlockSize]byte }
 
 var xorBuffers = sync.Pool{New: func() any { return new(xorBuffer) }}
 
-// differenceOf compares a page with the nodes', in the encoding of a format version. ok is false if they differ too much.
-func differenceOf(block pg.BlockNumber, page, remote []byte, version int) (diff difference, ok bool) {
+// differenceOf compares a page with the nodes'. ok is false if they differ too much.
+func differenceOf(block pg.BlockNumber, page, remote []byte) (diff difference, ok bool) {
 	diff = difference{block: block, hash: xxhash.Sum64(page)}
 	if bytes.Equal(page, remote) {
 		return diff, true
 	}
-	var tuples []int
-	if version >= columnsFormat {
-		tuples = tupleOffsets(remote)
-	}
+	tuples := tupleOffsets(remote)
 	buffer := xorBuffers.Get().(*xorBuffer)
 	defer xorBuffers.Put(buffer)
 	xor := buffer.plain[:xorSize(tuples)]

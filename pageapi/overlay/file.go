@@ -463,13 +463,8 @@ func (f *File) with(fn func() error) error {
 	return fn()
 }
 
-// Allocate reserves space for a part of the file, and extends it unless keepSize is set.
-func (f *File) Allocate(offset, n int64, keepSize bool) error {
-	return f.AllocateContext(f.dir.ctx, offset, n, keepSize)
-}
-
-// AllocateContext is like Allocate, but waits for the nodes only until ctx ends. Only a file that ends within a page can
-// need them.
+// AllocateContext reserves space for a part of the file, and extends it unless keepSize is set. It waits for the nodes only
+// until ctx ends. Only a file that ends within a page can need them.
 func (f *File) AllocateContext(ctx context.Context, offset, n int64, keepSize bool) error {
 	return f.with(func() error { return f.allocate(ctx, offset, n, keepSize) })
 }

@@ -116,14 +116,12 @@ func (r *fixtureRecorder) stage() fixtureStage {
 		}
 		adoptFreeSpace(page, remote, int(page.Upper()))
 		methods[redo.MethodOf(page)]++
-		for _, version := range []int{evictionFormat, columnsFormat} {
-			diff, ok := differenceOf(pg.BlockNumber(len(differences)), page, remote, version)
-			if !ok {
-				r.t.Fatalf("%s cannot be evicted", key)
-			}
-			differences = append(differences, diff)
-			stage.Evicted = append(stage.Evicted, key)
+		diff, ok := differenceOf(pg.BlockNumber(len(differences)), page, remote)
+		if !ok {
+			r.t.Fatalf("%s cannot be evicted", key)
 		}
+		differences = append(differences, diff)
+		stage.Evicted = append(stage.Evicted, key)
 	}
 	r.t.Logf("PostgreSQL %d: %d records, evicted pages: %v", r.nodes.major, len(stage.Records), methods)
 	stage.Differences = encodeOldDifferences(differences, len(differences))

@@ -385,7 +385,7 @@ func TestFileThatEndsWithinAPage(t *testing.T) {
 	grow := map[string]func(f *File) error{
 		"truncated": func(f *File) error { return f.Truncate(6 * pg.BlockSize) },
 		"written":   func(f *File) error { _, err := f.WriteAt(make([]byte, pg.BlockSize), 5*pg.BlockSize); return err },
-		"allocated": func(f *File) error { return f.Allocate(0, 6*pg.BlockSize, false) },
+		"allocated": func(f *File) error { return f.AllocateContext(t.Context(), 0, 6*pg.BlockSize, false) },
 		"fetched":   func(f *File) error { return errors.Join(f.fetch(t.Context(), 0, 7), f.Truncate(6*pg.BlockSize)) },
 	}
 	for how, fn := range grow {

@@ -50,7 +50,7 @@ type Origin struct {
 	// Wait is the Options.Wait that a mount should use; nil: its default.
 	Wait *time.Duration `json:"wait,omitempty"`
 
-	Format    int         `json:"format"` // set by Begin
+	Format    int         `json:"format"` // set by Create
 	Servers   []string    `json:"servers"`
 	Access    link.Access `json:"access,omitzero"`  // how to connect to the servers
 	Source    string      `json:"source,omitempty"` // empty: the default source
@@ -64,7 +64,7 @@ type Origin struct {
 
 	// Limit is the disk space that the overlay should stay within; 0: it never evicts. SetLimit overrides it.
 	Limit int64 `json:"limit,omitempty"`
-	// Tablespaces are the locations of those that are links. Begin sets them.
+	// Tablespaces are the locations of those that are links. Create sets them.
 	Tablespaces map[pg.Oid]string `json:"tablespaces,omitempty"`
 	// Fingerprint is that of the first Base.
 	Fingerprint json.RawMessage `json:"fingerprint,omitempty"`

@@ -3,10 +3,7 @@ package pgcatalog
 import (
 	"context"
 	"encoding/binary"
-	"fmt"
-	"math"
 	"slices"
-	"time"
 
 	"everpage/wal/heap"
 	"everpage/wal/pg"
@@ -38,49 +35,17 @@ func HasSubscriptions(ctx context.Context, src Source, at pg.LSN) (found bool, e
 
 // Role is a row of pg_authid.
 type Role struct {
-	Oid         pg.Oid
-	Name        string
-	Superuser   bool
-	CanLogin    bool
-	Replication bool
-	Secret      string    // rolpassword: a SCRAM verifier or an md5 hash; empty without a password
-	ValidUntil  time.Time // of the password; zero if it never expires
+	Oid       pg.Oid
+	Name      string
+	Superuser bool
+	CanLogin  bool
 }
-
-var (
-	boolColumn = heap.Column{Length: 1, Align: 1}
-	int4Column = heap.Column{Length: 4, Align: 4}
-	int8Column = heap.Column{Length: 8, Align: 8}
-	nameColumn = heap.Column{Length: maxName + 1, Align: 1}
-	textColumn = heap.Column{Length: heap.Variable, Align: 4}
-)
 
 // Roles reads pg_authid.
 func Roles(ctx context.Context, src Source, at pg.LSN) (roles []Role, err error) {
-	// oid, rolname, seven booleans and rolconnlimit have fixed offsets. rolpassword and rolvaliduntil may be null.
-	columns := slices.Concat([]heap.Column{int4Column, nameColumn}, slices.Repeat([]heap.Column{boolColumn}, 7),
-		[]heap.Column{int4Column, textColumn, int8Column})
-	values := make([][]byte, len(columns))
 	err = scanShared(ctx, src, at, oidPgAuthid, always(80), func(_ pg.Major, t heapTuple) error {
 		d := t.data
-		r := Role{Oid: oidAt(d), Name: nameAt(d[4:]), Superuser: d[68] != 0, CanLogin: d[72] != 0, Replication: d[73] != 0}
-		if err := t.Deform(columns, values); err != nil {
-			return fmt.Errorf("the row of role %q is damaged: %w", r.Name, err)
-		}
-		password, validUntil := values[10], values[11]
-		if password != nil {
-			secret, err := heap.Detoast(password, nil)
-			if err != nil {
-				return fmt.Errorf("could not read the password of role %q: %w", r.Name, err)
-			}
-			r.Secret = string(secret)
-		}
-		if validUntil != nil {
-			if v := int64(binary.LittleEndian.Uint64(validUntil)); v != math.MaxInt64 { // infinity
-				r.ValidUntil = pg.Timestamp(v).Time()
-			}
-		}
-		roles = append(roles, r)
+		roles = append(roles, Role{Oid: oidAt(d), Name: nameAt(d[4:]), Superuser: d[68] != 0, CanLogin: d[72] != 0})
 		return nil
 	})
 	return roles, err
@@ -139,6 +104,7 @@ func LocalesOfRow(major pg.Major, row []byte) (locales []string) {
 	if major < 15 {
 		return []string{nameAt(row[76:]), nameAt(row[76+64:])}
 	}
+	textColumn := heap.Column{Length: heap.Variable, Align: 4}
 	for offset := 96; len(locales) < 2; { // they follow the columns of fixed length
 		v, end, err := textColumn.Read(row, offset)
 		if err == nil {

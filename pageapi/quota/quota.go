@@ -83,13 +83,6 @@ func (q *Quota) Connect(close func()) *Conn {
 	return c
 }
 
-// Active records activity from the client.
-func (c *Conn) Active() {
-	c.q.mu.Lock()
-	defer c.q.mu.Unlock()
-	c.active()
-}
-
 func (c *Conn) active() {
 	if c.at != nil {
 		c.q.conns.MoveToBack(c.at)

@@ -144,7 +144,7 @@ func TestTheMostSilentMakesRoom(t *testing.T) {
 	for i := range 8 {
 		conns = append(conns, q.Connect(func() { closed = append(closed, i) }))
 	}
-	conns[0].Active()
+	open(t, conns[0])
 	q.Connect(func() {})
 	q.Connect(func() {})
 	if len(closed) != 2 || closed[0] != 1 || closed[1] != 2 {
