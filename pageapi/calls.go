@@ -143,7 +143,7 @@ func (c *Client) SLRUSegments(ctx context.Context, at Position, slru pg.SLRU) ([
 	}
 	var segments []SLRUSegment
 	for _, s := range resp.Segments {
-		segments = append(segments, SLRUSegment{s.Number, s.Pages})
+		segments = append(segments, SLRUSegment{Number: s.Number, Pages: s.Pages})
 	}
 	return segments, nil
 }
@@ -249,10 +249,7 @@ func (c *Client) Lease(ctx context.Context, l Lease, d time.Duration) (Lease, er
 		at.Main = false
 		l.Pos = at
 	}
-	if _, err := c.Map(ctx); err != nil {
-		return l, err
-	}
-	nodes, err := c.anyNodes(l.Pos)
+	nodes, err := c.allHosts(ctx, l.Pos)
 	if err != nil {
 		return l, err
 	}

@@ -147,6 +147,14 @@ func (c *Client) anyNodes(at Position) ([]*node, error) {
 	return c.ordered(addresses, at, 1)
 }
 
+// allHosts is anyNodes for a client that may have no shard map yet.
+func (c *Client) allHosts(ctx context.Context, at Position) ([]*node, error) {
+	if _, err := c.Map(ctx); err != nil {
+		return nil, err
+	}
+	return c.anyNodes(at)
+}
+
 // Admin returns the admin service and the address of the first node that responds.
 func (c *Client) Admin(ctx context.Context) (pb.AdminServiceClient, string, error) {
 	nodes, err := c.seedNodes()
@@ -162,15 +170,12 @@ func (c *Client) Admin(ctx context.Context) (pb.AdminServiceClient, string, erro
 
 // Backup returns the backup service and the address of the first node that responds.
 func (c *Client) Backup(ctx context.Context) (pb.BackupServiceClient, string, error) {
-	nodes, err := c.seedNodes()
+	_, address, err := c.Admin(ctx)
 	if err != nil {
 		return nil, "", err
 	}
-	n, err := c.fetchMapFrom(ctx, nodes)
-	if err != nil {
-		return nil, "", err
-	}
-	return pb.NewBackupServiceClient(n.conn), n.address, nil
+	service, err := c.BackupOf(address)
+	return service, address, err
 }
 
 // CallError converts the error of an admin service call to an [Error].

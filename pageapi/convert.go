@@ -66,8 +66,7 @@ func slruFromWire(n uint32) (pg.SLRU, error) {
 func targetToWire(t Target) *pb.Target {
 	w := &pb.Target{Branch: t.Branch, Lsn: uint64(t.LSN), Name: []byte(t.Name), Before: t.Before, Xid: t.XID, Anywhere: t.Anywhere}
 	if t.Time != nil {
-		us := int64(*t.Time)
-		w.TimeUs = &us
+		w.TimeUs = new(int64(*t.Time))
 	}
 	return w
 }
@@ -86,8 +85,7 @@ func targetFromWire(w *pb.Target) (Target, error) {
 		n++
 	}
 	if w != nil && w.TimeUs != nil {
-		ts := pg.Timestamp(*w.TimeUs)
-		t.Time = &ts
+		t.Time = new(pg.Timestamp(*w.TimeUs))
 		n++
 	}
 	if n > 1 {

@@ -103,10 +103,7 @@ func (s *Server) GetFingerprint(ctx context.Context, req *pb.GetFingerprintReque
 
 // Fingerprint returns the fingerprint of a position, which must specify both a lineage and an LSN.
 func (c *Client) Fingerprint(ctx context.Context, at Position) (Fingerprint, error) {
-	if _, err := c.Map(ctx); err != nil {
-		return Fingerprint{}, err
-	}
-	nodes, err := c.anyNodes(at)
+	nodes, err := c.allHosts(ctx, at)
 	if err != nil {
 		return Fingerprint{}, err
 	}

@@ -35,7 +35,7 @@ func (c *Client) PutShutdownFiles(ctx context.Context, mountID string, files []b
 }
 
 func (c *Client) putOnAllHosts(ctx context.Context, header *pb.PutFreeSpaceRequest, packed []byte) error {
-	nodes, err := c.allHosts(ctx)
+	nodes, err := c.allHosts(ctx, Position{})
 	if err != nil {
 		return err
 	}
@@ -83,7 +83,7 @@ func (c *Client) GetShutdownFiles(ctx context.Context, takeOverID string) ([]byt
 }
 
 func (c *Client) getNewest(ctx context.Context, req *pb.GetFreeSpaceRequest) ([]byte, error) {
-	nodes, err := c.allHosts(ctx)
+	nodes, err := c.allHosts(ctx, Position{})
 	if err != nil {
 		return nil, err
 	}
@@ -123,11 +123,4 @@ func newestFreeSpace(answers []*pb.GetFreeSpaceResponse) (newest *pb.GetFreeSpac
 		}
 	}
 	return newest
-}
-
-func (c *Client) allHosts(ctx context.Context) ([]*node, error) {
-	if _, err := c.Map(ctx); err != nil {
-		return nil, err
-	}
-	return c.anyNodes(Position{})
 }

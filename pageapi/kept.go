@@ -51,14 +51,12 @@ const chunkPatience = 400 * time.Millisecond
 
 // GetKeptChunk returns a chunk from any host that has it.
 func (c *Client) GetKeptChunk(ctx context.Context, hash string) ([]byte, error) {
-	hosts, err := c.allHosts(ctx)
+	hosts, err := c.allHosts(ctx, Position{})
 	if err != nil {
 		return nil, err
 	}
-	return firstOf(c, ctx, hosts, chunkPatience, func(ctx context.Context, n *node) ([]byte, error) {
-		resp, err := pb.NewAdminServiceClient(n.conn).GetKeptChunk(ctx, &pb.GetKeptChunkRequest{Hash: hash})
-		return resp.GetChunk(), fromGRPC(n.address, err)
-	})
+	resp, err := firstAdmin(ctx, c, hosts, chunkPatience, pb.AdminServiceClient.GetKeptChunk, &pb.GetKeptChunkRequest{Hash: hash})
+	return resp.GetChunk(), err
 }
 
 // PutKeptFiles replaces the record, unless the directory is fenced.

@@ -136,9 +136,7 @@ func (c *Client) SendMountReport(ctx context.Context, m Mount) (MountReceipt, er
 	if last := m.Checkpoint; last.LSN != 0 {
 		req.Checkpoint = &pb.MountCheckpoint{Lsn: uint64(last.LSN), Time: last.Time, Own: last.Own}
 	}
-	resp, err := c.callForMount(ctx, m, func(ctx context.Context, admin pb.AdminServiceClient) (*pb.MountResponse, error) {
-		return admin.ReportMount(ctx, req)
-	})
+	resp, err := callForMount(ctx, c, m, pb.AdminServiceClient.ReportMount, req)
 	switch {
 	case err != nil:
 		return MountReceipt{}, err
@@ -169,18 +167,14 @@ func (u MountUsage) toWire() *pb.MountUsage {
 
 // ReleaseMount ends the lease of a mount, if it has one.
 func (c *Client) ReleaseMount(ctx context.Context, m Mount) error {
-	_, err := c.callForMount(ctx, m, func(ctx context.Context, admin pb.AdminServiceClient) (*pb.MountResponse, error) {
-		return admin.ReleaseMount(ctx, &pb.ReleaseMountRequest{Id: m.ID})
-	})
+	_, err := callForMount(ctx, c, m, pb.AdminServiceClient.ReleaseMount, &pb.ReleaseMountRequest{Id: m.ID})
 	return err
 }
 
 // ReleasePossibleCopy is [Client.ReleaseMount] for a directory that may be a copy of another one. If the lease is that of
 // the small primary that the nodes follow, it stays, and its number is returned.
 func (c *Client) ReleasePossibleCopy(ctx context.Context, m Mount) (kept uint64, _ error) {
-	resp, err := c.callForMount(ctx, m, func(ctx context.Context, admin pb.AdminServiceClient) (*pb.MountResponse, error) {
-		return admin.ReleaseMount(ctx, &pb.ReleaseMountRequest{Id: m.ID, MayBeCopy: true})
-	})
+	resp, err := callForMount(ctx, c, m, pb.AdminServiceClient.ReleaseMount, &pb.ReleaseMountRequest{Id: m.ID, MayBeCopy: true})
 	return resp.GetKeptLease(), err
 }
 
@@ -194,9 +188,7 @@ func (c *Client) AwaitMountStored(ctx context.Context, m Mount) error {
 		if m.Mode.EvictsAsPrimary() {
 			req.NextLsn = uint64(m.Next.LSN)
 		}
-		resp, err := c.callForMount(ctx, m, func(ctx context.Context, admin pb.AdminServiceClient) (*pb.MountResponse, error) {
-			return admin.CheckMount(ctx, req)
-		})
+		resp, err := callForMount(ctx, c, m, pb.AdminServiceClient.CheckMount, req)
 		switch {
 		case CodeOf(err) == Unavailable:
 			if failure == nil {
@@ -217,19 +209,12 @@ func (c *Client) AwaitMountStored(ctx context.Context, m Mount) error {
 	}
 }
 
-// mountCall is an idempotent call that any host can answer.
-type mountCall func(context.Context, pb.AdminServiceClient) (*pb.MountResponse, error)
-
-func (c *Client) callForMount(ctx context.Context, m Mount, call mountCall) (*pb.MountResponse, error) {
-	if _, err := c.Map(ctx); err != nil {
-		return nil, err
-	}
-	nodes, err := c.anyNodes(m.Pos)
+// callForMount makes an idempotent call that any host can answer.
+func callForMount[Request any](ctx context.Context, c *Client, m Mount,
+	method adminMethod[Request, pb.MountResponse], req *Request) (*pb.MountResponse, error) {
+	nodes, err := c.allHosts(ctx, m.Pos)
 	if err != nil {
 		return nil, err
 	}
-	return firstOf(c, ctx, nodes, mountPatience, func(ctx context.Context, n *node) (*pb.MountResponse, error) {
-		resp, err := call(ctx, pb.NewAdminServiceClient(n.conn))
-		return resp, fromGRPC(n.address, err)
-	})
+	return firstAdmin(ctx, c, nodes, mountPatience, method, req)
 }

@@ -87,10 +87,7 @@ type Lease struct {
 }
 
 // SLRUSegment is one existing segment and the number of pages that its file has.
-type SLRUSegment struct {
-	Number uint32
-	Pages  uint32
-}
+type SLRUSegment = datadir.SLRUSegment
 
 // Version is one stored version of a page.
 type Version struct {

@@ -130,18 +130,15 @@ func (p *Past) readSLRU(ctx context.Context, slru pg.SLRU, page uint32, at pg.LS
 	return nil
 }
 
-// errSeen ends a listing of which enough was seen.
-var errSeen = errors.New("enough")
-
 // Versions implements datadir.Past.
 func (p *Past) Versions(ctx context.Context, page pg.PageKey, at pg.LSN, fn func(end pg.LSN, record string) bool) error {
 	_, err := p.client.History(ctx, p.position(at), page, 0, func(v Version) error {
 		if !fn(v.LSN, v.Record) {
-			return errSeen
+			return errEnough
 		}
 		return nil
 	})
-	if errors.Is(err, errSeen) {
+	if errors.Is(err, errEnough) {
 		return nil
 	}
 	return absence(err)

@@ -65,9 +65,12 @@ func (c *Client) ListAuthorities(ctx context.Context) ([][]byte, error) {
 	return resp.GetAuthorities(), err
 }
 
-// onAnyNode makes a call that may be carried out several times.
+// adminMethod is a method expression of the admin service.
+type adminMethod[Request, Response any] = func(pb.AdminServiceClient, context.Context, *Request, ...grpc.CallOption) (*Response, error)
+
+// onAnyNode is firstAdmin for all nodes that the client knows.
 func onAnyNode[Request, Response any](ctx context.Context, c *Client, patience time.Duration,
-	method func(pb.AdminServiceClient, context.Context, *Request, ...grpc.CallOption) (*Response, error), req *Request) (*Response, error) {
+	method adminMethod[Request, Response], req *Request) (*Response, error) {
 	if _, err := c.Map(ctx); err != nil {
 		return nil, err
 	}
@@ -75,6 +78,12 @@ func onAnyNode[Request, Response any](ctx context.Context, c *Client, patience t
 	if err != nil {
 		return nil, err
 	}
+	return firstAdmin(ctx, c, nodes, patience, method, req)
+}
+
+// firstAdmin is firstOf for a call of the admin service, which may be carried out several times.
+func firstAdmin[Request, Response any](ctx context.Context, c *Client, nodes []*node, patience time.Duration,
+	method adminMethod[Request, Response], req *Request) (*Response, error) {
 	return firstOf(c, ctx, nodes, patience, func(ctx context.Context, n *node) (*Response, error) {
 		resp, err := method(pb.NewAdminServiceClient(n.conn), ctx, req)
 		return resp, fromGRPC(n.address, err)

@@ -1,8 +1,11 @@
 package pageapi
 
 import (
+	"cmp"
 	"context"
 	"fmt"
+	"maps"
+	"slices"
 	"sync"
 	"time"
 
@@ -102,11 +105,8 @@ func (c *Client) NewestWhole(ctx context.Context, branch uint32, from *Snapshot)
 		if len(damage) == 0 {
 			return at, at != 0
 		}
-		oldest := damage[0].Since
-		for _, d := range damage {
-			oldest = min(oldest, d.Since)
-		}
-		at = oldest - 1
+		oldest := slices.MinFunc(damage, func(a, b Damage) int { return cmp.Compare(a.Since, b.Since) })
+		at = oldest.Since - 1
 		s, err := c.Snapshot(ctx, Position{Branch: branch, LSN: at})
 		if err != nil {
 			return 0, false
@@ -164,11 +164,7 @@ func (s *Snapshot) SLRUSegments(ctx context.Context, at pg.LSN, slru pg.SLRU) ([
 	if err := s.unlessMoved(err); err != nil {
 		return nil, err
 	}
-	out := make([]datadir.SLRUSegment, len(list))
-	for i, seg := range list {
-		out[i] = datadir.SLRUSegment{Number: seg.Number, Pages: seg.Pages}
-	}
-	return out, nil
+	return list, nil
 }
 
 // ReadBlocks implements datadir.Source.
@@ -264,11 +260,7 @@ func (s *Snapshot) segment(ctx context.Context, key slruSegment) ([]byte, error)
 	if err != nil {
 		return nil, err
 	}
-	for k := range s.segments {
-		if k.slru == key.slru {
-			delete(s.segments, k)
-		}
-	}
+	maps.DeleteFunc(s.segments, func(k slruSegment, _ []byte) bool { return k.slru == key.slru })
 	s.segments[key] = b
 	return b, nil
 }

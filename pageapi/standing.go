@@ -29,7 +29,7 @@ type MountStanding struct {
 // All nodes are told of the primary, since any of them may coordinate a take-over. That relies on p having been read
 // after known was returned.
 func (c *Client) WatchMount(ctx context.Context, p MountedPrimary, known *MountStanding) (MountStanding, error) {
-	nodes, err := c.allHosts(ctx)
+	nodes, err := c.allHosts(ctx, Position{})
 	if err != nil {
 		return MountStanding{}, err
 	}

@@ -68,7 +68,7 @@ func (c *Client) Writes(ctx context.Context, at Position, after pg.LSN, fn func(
 }
 
 func compareFileWrites(a, b FileWrites) int {
-	return cmp.Or(cmp.Compare(a.File.Spc, b.File.Spc), cmp.Compare(a.File.DB, b.File.DB), cmp.Compare(a.File.Rel, b.File.Rel), cmp.Compare(a.Kinds, b.Kinds))
+	return cmp.Or(a.File.Compare(b.File), cmp.Compare(a.Kinds, b.Kinds))
 }
 
 // WriteSeries counts over time the transactions that made one kind of write to one file.

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 
@@ -31,8 +32,8 @@ type assessment struct {
 	at      pg.LSN
 	cluster *pgcatalog.Cluster
 	lost    *Losses
-	// invalidate marks an index invalid. It is nil if no intact page may change.
-	invalidate func(ctx context.Context, classes *pgcatalog.Classes, index pg.Oid, intact bool) error
+	// invalidate marks indexes invalid. It is nil if no intact page may change.
+	invalidate func(ctx context.Context, classes *pgcatalog.Classes, indexes []pg.Oid, intact bool) error
 
 	report Salvage
 	steps  [stages][]SalvageStep
@@ -70,15 +71,10 @@ func (z *zeroedCatalogs) ReadBlocks(ctx context.Context, fork pg.RelFork, first 
 
 func (a *assessment) run(ctx context.Context) error {
 	byDatabase := map[pg.Oid][]pg.RelFork{}
-	var databases []pg.Oid
 	for _, fork := range a.lost.Forks() {
-		if byDatabase[fork.DB] == nil {
-			databases = append(databases, fork.DB)
-		}
 		byDatabase[fork.DB] = append(byDatabase[fork.DB], fork)
 	}
-	slices.Sort(databases)
-	for _, db := range databases {
+	for _, db := range slices.Sorted(maps.Keys(byDatabase)) {
 		a.database(ctx, db, byDatabase[db])
 		if a.pages.failure != nil {
 			return fmt.Errorf("could not read the catalogs: %w", a.pages.failure)
@@ -199,7 +195,7 @@ func (a *assessment) rebuild(ctx context.Context, classes *pgcatalog.Classes, in
 		when = systemIndexes
 	} else if a.invalidate != nil {
 		intact := !slices.ContainsFunc(a.lost.Forks(), func(f pg.RelFork) bool { return f.RelFileLocator == index.File })
-		stale.Invalid = a.invalidate(ctx, classes, index.Oid, intact) == nil // it fails if its row of pg_index is lost
+		stale.Invalid = a.invalidate(ctx, classes, []pg.Oid{index.Oid}, intact) == nil // it fails if its row of pg_index is lost
 	}
 	if index.Oid < pg.FirstNormalOid {
 		a.warn(systemIndexAdvice)
@@ -223,7 +219,7 @@ func sqlName(parts ...string) string {
 	var quoted []string
 	for _, part := range parts {
 		if part != "" {
-			quoted = append(quoted, `"`+strings.ReplaceAll(part, `"`, `""`)+`"`)
+			quoted = append(quoted, pgcatalog.Quote(part))
 		}
 	}
 	return strings.Join(quoted, ".")

@@ -42,7 +42,7 @@ func (c *Cluster) catalogs() *pgcatalog.Cluster {
 	return &pgcatalog.Cluster{
 		Major:     c.Control.Major,
 		Databases: convert(c.Databases, func(d Database) pgcatalog.Directory { return pgcatalog.Directory{Spc: d.Spc, DB: d.DB} }),
-		RelMaps:   convert(c.RelMaps, func(m RelMap) pgcatalog.RelMap { return pgcatalog.RelMap(m) }),
+		RelMaps:   c.RelMaps,
 	}
 }
 

@@ -246,7 +246,7 @@ func TestSettingsFitTogether(t *testing.T) {
 		r.rewrite(mainConf)
 		var got []string
 		for _, f := range r.fit(&pg.ControlFile{Major: c.major, MaxConnections: c.connections, WALLevel: c.level}, c.inPlace) {
-			got = append(got, f.name+"="+f.value)
+			got = append(got, f.Name+"="+f.Value)
 		}
 		if strings.Join(got, " ") != c.want {
 			t.Errorf("%d with %d connections and %q: %v, want %s", c.major, c.connections, c.conf, got, c.want)

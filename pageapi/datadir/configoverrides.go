@@ -14,26 +14,23 @@ import (
 	"everpage/wal/pg"
 )
 
-// override is a setting that a copy gets in place of its source's, and the reason.
-type override struct{ name, value, why string }
-
-// Override is a setting that Options.Overrides asks for.
+// Override is a setting that a copy gets in place of its source's, and the reason.
 type Override struct{ Name, Value, Reason string }
 
 // requested returns the overrides of Options.Overrides.
-func (b *builder) requested(r *confReader) (out []override) {
+func (b *builder) requested(r *confReader) []Override {
 	if b.o.Overrides == nil {
 		return nil
 	}
-	for _, o := range b.o.Overrides(r.settings) {
+	out := b.o.Overrides(r.settings)
+	for _, o := range out {
 		r.settings[o.Name] = o.Value
-		out = append(out, override{o.Name, o.Value, o.Reason})
 	}
 	return out
 }
 
 // overrides returns the settings that postgresql.auto.conf ends with. Of two with one name the later counts.
-func (b *builder) overrides(ctx context.Context, r *confReader) []override {
+func (b *builder) overrides(ctx context.Context, r *confReader) []Override {
 	k := b.parameters()
 	serving := b.o.InPlace || b.o.Standby != nil
 	out := slices.Concat(b.pins(r, &k), r.fit(&k, serving))
@@ -54,26 +51,26 @@ func (b *builder) overrides(ctx context.Context, r *confReader) []override {
 }
 
 // apply appends the overrides to postgresql.auto.conf, which the server reads last, and notes those that change a value.
-func (r *confReader) apply(overrides []override) {
+func (r *confReader) apply(overrides []Override) {
 	auto := r.files[autoConf]
 	for i, o := range overrides {
-		if slices.ContainsFunc(overrides[i+1:], func(later override) bool { return later.name == o.name }) {
+		if slices.ContainsFunc(overrides[i+1:], func(later Override) bool { return later.Name == o.Name }) {
 			continue
 		}
-		auto.Content = fmt.Appendf(endLine(auto.Content), "# Set by Everpage: %s.\n%s", strings.Join(strings.Fields(o.why), " "), pg.SettingLine(o.name, o.value))
-		was, set := r.source[o.name]
-		undo := fmt.Sprintf("ALTER SYSTEM SET %s = '%s'", o.name, strings.ReplaceAll(was, "'", "''"))
+		auto.Content = fmt.Appendf(endLine(auto.Content), "# Set by Everpage: %s.\n%s", strings.Join(strings.Fields(o.Reason), " "), pg.SettingLine(o.Name, o.Value))
+		was, set := r.source[o.Name]
+		undo := fmt.Sprintf("ALTER SYSTEM SET %s = '%s'", o.Name, strings.ReplaceAll(was, "'", "''"))
 		if !set {
-			was, undo = defaults[o.name], "ALTER SYSTEM RESET "+o.name
+			was, undo = defaults[o.Name], "ALTER SYSTEM RESET "+o.Name
 		}
 		switch {
-		case SameSetting(was, o.value):
-		case o.name == fullPageWrites: // it must not be undone
-			r.notes = append(r.notes, fmt.Sprintf("%s is 'on' in postgresql.auto.conf, unlike on the source: %s", o.name, o.why))
-		case o.name == "primary_conninfo" || o.name == "restore_command": // they may hold passwords
-			r.notes = append(r.notes, fmt.Sprintf("%s differs from the source: %s", o.name, o.why))
+		case SameSetting(was, o.Value):
+		case o.Name == fullPageWrites: // it must not be undone
+			r.notes = append(r.notes, fmt.Sprintf("%s is 'on' in postgresql.auto.conf, unlike on the source: %s", o.Name, o.Reason))
+		case o.Name == "primary_conninfo" || o.Name == "restore_command": // they may hold passwords
+			r.notes = append(r.notes, fmt.Sprintf("%s differs from the source: %s", o.Name, o.Reason))
 		default:
-			r.notes = append(r.notes, fmt.Sprintf("%s is '%s' in postgresql.auto.conf: %s; to undo: %s", o.name, pg.Text(o.value), o.why, pg.Text(undo)))
+			r.notes = append(r.notes, fmt.Sprintf("%s is '%s' in postgresql.auto.conf: %s; to undo: %s", o.Name, pg.Text(o.Value), o.Reason, pg.Text(undo)))
 		}
 	}
 }
@@ -115,7 +112,7 @@ func (b *builder) parameters() pg.ControlFile {
 
 // pins returns the parameters that the WAL records and the files disagree with. The others are not pinned, since
 // postgresql.auto.conf would hide later edits of postgresql.conf.
-func (b *builder) pins(r *confReader, k *pg.ControlFile) (out []override) {
+func (b *builder) pins(r *confReader, k *pg.ControlFile) (out []Override) {
 	if b.o.Inheritance.hasConfiguration() { // the files apply, as at a restart
 		return nil
 	}
@@ -126,18 +123,18 @@ func (b *builder) pins(r *confReader, k *pg.ControlFile) (out []override) {
 	}
 	levels := [...]string{pg.WALLevelMinimal: "minimal", pg.WALLevelReplica: "replica", pg.WALLevelLogical: "logical"}
 	if k.WALLevel >= 0 && int(k.WALLevel) < len(levels) && levels[k.WALLevel] != level {
-		out = append(out, override{"wal_level", levels[k.WALLevel], ranWith})
+		out = append(out, Override{"wal_level", levels[k.WALLevel], ranWith})
 	}
 	onOff := func(name string, on bool) {
 		if on == IsOff(r.settings[name]) {
-			out = append(out, override{name, map[bool]string{true: "on", false: "off"}[on], ranWith})
+			out = append(out, Override{name, map[bool]string{true: "on", false: "off"}[on], ranWith})
 		}
 	}
 	onOff("wal_log_hints", k.WALLogHints)
 	onOff("track_commit_timestamp", k.TrackCommitTimestamp)
 	limit := func(name string, needed int32, standard int64) {
 		if n := number(r.settings, name, standard); n < int64(needed) || (n > int64(needed) && b.o.Standby == nil) {
-			out = append(out, override{name, fmt.Sprint(needed), ranWith})
+			out = append(out, Override{name, fmt.Sprint(needed), ranWith})
 		}
 	}
 	limit("max_connections", k.MaxConnections, 100)
@@ -154,14 +151,14 @@ func (b *builder) pins(r *confReader, k *pg.ControlFile) (out []override) {
 		origins = "max_active_replication_origins"
 	}
 	if n := int64(len(b.c.Origins)); n > number(r.settings, origins, 10) {
-		out = append(out, override{origins, fmt.Sprint(n), "the server does not start if this is less than the number of replication origins"})
+		out = append(out, Override{origins, fmt.Sprint(n), "the server does not start if this is less than the number of replication origins"})
 	}
 	return out
 }
 
 // isolation returns the settings that keep an independent copy from acting on its source's surroundings.
-func (b *builder) isolation(ctx context.Context, r *confReader, k *pg.ControlFile) []override {
-	out := []override{
+func (b *builder) isolation(ctx context.Context, r *confReader, k *pg.ControlFile) []Override {
+	out := []Override{
 		{"archive_mode", "off", "the copy must not write to its source's archive, so archive_command and archive_library are not used"},
 		{"synchronous_standby_names", "", "commits would wait forever, because the source's standbys do not connect to the copy"},
 		{"primary_conninfo", "", "the copy is not a standby"},
@@ -170,19 +167,19 @@ func (b *builder) isolation(ctx context.Context, r *confReader, k *pg.ControlFil
 		{"max_logical_replication_workers", "0", "subscriptions would consume changes from the source's publishers"},
 	}
 	if !IsOff(r.settings["bonjour"]) {
-		out = append(out, override{"bonjour", "off", "the source's clients must not connect to the copy"})
+		out = append(out, Override{"bonjour", "off", "the source's clients must not connect to the copy"})
 	}
 	if libraries := withWorkers(r.settings["shared_preload_libraries"]); len(libraries) > 0 && k.MaxWorkerProcesses > 0 {
-		out = append(out, override{"max_worker_processes", "0",
+		out = append(out, Override{"max_worker_processes", "0",
 			fmt.Sprintf("background workers of %s could run jobs against the source or other servers (queries are not parallel either)", pg.Text(strings.Join(libraries, ", ")))})
 		without := *k
 		without.MaxWorkerProcesses = 0
-		out = append(out, override{"max_locks_per_transaction", fmt.Sprint(LocksPerTransaction(k, &without)), "the lock table keeps the source's size without background workers"})
+		out = append(out, Override{"max_locks_per_transaction", fmt.Sprint(LocksPerTransaction(k, &without)), "the lock table keeps the source's size without background workers"})
 	}
 	if b.hasSubscriptions(ctx) {
 		file, libraryPath := SubscriptionGuard(r.settings)
 		r.files[file.Path] = &file
-		out = append(out, override{"dynamic_library_path", libraryPath, SubscriptionGuardReason})
+		out = append(out, Override{"dynamic_library_path", libraryPath, SubscriptionGuardReason})
 	}
 	return out
 }
@@ -221,7 +218,7 @@ const fullPageWrites = "full_page_writes"
 
 // crashSafety returns what a server needs to recover from a crash, and notes what else it inherits that would
 // prevent that. The source may have had the settings from its command line.
-func (b *builder) crashSafety(r *confReader) []override {
+func (b *builder) crashSafety(r *confReader) []Override {
 	isTurnedOff := func(name string) bool { return r.settings[name] != "" && IsOff(r.settings[name]) }
 	if isTurnedOff("fsync") && (b.o.Mounted || b.o.InPlace) {
 		r.notes = append(r.notes, "fsync is 'off', as on the source, so a crash of the machine or of a mount can corrupt the server; "+
@@ -231,25 +228,25 @@ func (b *builder) crashSafety(r *confReader) []override {
 	case b.o.Mode == mountmode.Disposable || !isTurnedOff(fullPageWrites):
 		return nil
 	case b.o.Mounted:
-		return []override{{fullPageWrites, "on", "a mount can tear a page, even on a file system that cannot"}}
+		return []Override{{fullPageWrites, "on", "a mount can tear a page, even on a file system that cannot"}}
 	}
-	return []override{{fullPageWrites, "on", "the source may not have needed it, but a crash can tear a page on most file systems"}}
+	return []Override{{fullPageWrites, "on", "the source may not have needed it, but a crash can tear a page on most file systems"}}
 }
 
 // standbyIsolation keeps a new standby from acting on the archive.
-func (r *confReader) standbyIsolation() (out []override) {
+func (r *confReader) standbyIsolation() (out []Override) {
 	if strings.EqualFold(r.settings["archive_mode"], "always") {
-		out = append(out, override{"archive_mode", "on", "the standby must not write to its source's archive until it is promoted"})
+		out = append(out, Override{"archive_mode", "on", "the standby must not write to its source's archive until it is promoted"})
 	}
 	return out
 }
 
 // tls switches TLS off if the server would not start with it, and notes files that stay in the source's data directory.
-func (r *confReader) tls() []override {
+func (r *confReader) tls() []Override {
 	if missing := r.missingTLSFiles(); len(missing) > 0 {
 		why := fmt.Sprintf("a required file is missing (%s): private keys and files outside of the source's data directory are never copied; "+
 			"without TLS, a hostssl line in pg_hba.conf admits nobody", pg.Text(strings.Join(missing, ", ")))
-		return []override{{"ssl", "off", why}}
+		return []Override{{"ssl", "off", why}}
 	}
 	for _, name := range slices.Sorted(maps.Keys(r.settings)) {
 		if _, inside := r.belowData(r.settings[name]); inside && strings.HasPrefix(name, "ssl_") && !IsOff(r.settings["ssl"]) {
@@ -261,7 +258,7 @@ func (r *confReader) tls() []override {
 
 // locales replaces locales that this machine lacks, since no server starts with them. A copy that is to serve the
 // source's clients only gets a note: another lc_monetary would change what stored amounts mean.
-func (b *builder) locales(r *confReader) (out []override) {
+func (b *builder) locales(r *confReader) (out []Override) {
 	for _, name := range []string{"lc_messages", "lc_monetary", "lc_numeric", "lc_time"} {
 		locale := r.settings[name]
 		switch {
@@ -269,7 +266,7 @@ func (b *builder) locales(r *confReader) (out []override) {
 		case b.o.InPlace || b.o.Standby != nil:
 			r.require(fmt.Sprintf("%s is '%s', a locale that this machine lacks: install it, or the server does not start here", name, locale))
 		default:
-			out = append(out, override{name, "C", fmt.Sprintf("this machine lacks the locale %q", locale)})
+			out = append(out, Override{name, "C", fmt.Sprintf("this machine lacks the locale %q", locale)})
 		}
 	}
 	return out
@@ -302,7 +299,7 @@ func number(settings map[string]string, name string, standard int64) int64 {
 }
 
 // fit finds settings that no server starts with beside those that the WAL tells, which may be younger than the files (PostmasterMain of 14 to 19).
-func (r *confReader) fit(k *pg.ControlFile, inPlace bool) (out []override) {
+func (r *confReader) fit(k *pg.ControlFile, inPlace bool) (out []Override) {
 	superuser, reserved, connections := number(r.settings, "superuser_reserved_connections", 3), int64(0), int64(k.MaxConnections)
 	if k.Major >= 16 {
 		reserved = number(r.settings, "reserved_connections", 0)
@@ -310,10 +307,10 @@ func (r *confReader) fit(k *pg.ControlFile, inPlace bool) (out []override) {
 	if superuser+reserved >= connections {
 		why := fmt.Sprintf("reserved connections must be less than max_connections, which is %d", connections)
 		if reserved > 0 {
-			out = append(out, override{"reserved_connections", "0", why})
+			out = append(out, Override{"reserved_connections", "0", why})
 		}
 		if superuser >= connections || reserved == 0 {
-			out = append(out, override{"superuser_reserved_connections", fmt.Sprint(min(3, connections-1)), why})
+			out = append(out, Override{"superuser_reserved_connections", fmt.Sprint(min(3, connections-1)), why})
 		}
 	}
 	if k.WALLevel != pg.WALLevelMinimal {
@@ -328,7 +325,7 @@ func (r *confReader) fit(k *pg.ControlFile, inPlace bool) (out []override) {
 	}
 	for _, name := range needing {
 		if !IsOff(r.settings[name]) {
-			out = append(out, override{name, "off", "it cannot be enabled with wal_level = minimal"})
+			out = append(out, Override{name, "off", "it cannot be enabled with wal_level = minimal"})
 		}
 	}
 	return out

@@ -16,7 +16,7 @@ const (
 )
 
 // keepWAL chooses wal_keep_size for a new primary that has none, and adapts an earlier choice to this directory.
-func (b *builder) keepWAL(r *confReader) []override {
+func (b *builder) keepWAL(r *confReader) []Override {
 	switch {
 	case b.o.InPlace && number(r.settings, walKeepSize, 0) == 0:
 	case (b.o.InPlace || b.o.WALKeepSize > 0) && r.restoreChoseWALKeepSize():
@@ -33,7 +33,7 @@ func (b *builder) keepWAL(r *confReader) []override {
 	r.settings[walKeepSize] = value
 	auto := r.files[autoConf]
 	auto.Content = append(endLine(auto.Content), pg.SettingLine(walKeepMarker, value)...)
-	return []override{{walKeepSize, value, walKeepReason}}
+	return []Override{{walKeepSize, value, walKeepReason}}
 }
 
 // restoreChoseWALKeepSize reports whether the source's wal_keep_size is the one that a restore gave it.

@@ -86,9 +86,8 @@ func (b *builder) control(context.Context) error {
 	if err := b.static(ControlPath, content); err != nil {
 		return err
 	}
-	perID := (1 << 32) / size
 	for number := uint64(from) / size; len(data) > 0; number++ {
-		name := fmt.Sprintf("%08X%08X%08X", b.o.Timeline, number/perID, number%perID)
+		name := wal.Segment{Timeline: b.o.Timeline, Number: number}.Name(wal.SegmentSize(c.WALSegmentSize))
 		n := min(uint64(len(data)), size)
 		if err := b.file("pg_wal/"+name, fileMode, int64(size), padded(data[:n])); err != nil {
 			return err

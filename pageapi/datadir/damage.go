@@ -142,7 +142,7 @@ func (b *builder) leaveOut(ctx context.Context, classes *pgcatalog.Classes, clas
 	case b.missing[loc]:
 		return nil
 	}
-	if err := b.markInvalid(ctx, classes, class.Oid, false); err != nil {
+	if err := b.markInvalid(ctx, classes, []pg.Oid{class.Oid}, false); err != nil {
 		return fmt.Errorf("could not mark it invalid: %w", err)
 	}
 	b.missing[loc] = true

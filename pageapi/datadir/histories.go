@@ -65,7 +65,7 @@ func (b *builder) inPlaceHistories(content []byte) error {
 // tolerateArchived returns the override that keeps history files from blocking the archiver. Whether the archive has
 // those that a restore which was never followed has marked is unknown. It needs them, but many commands fail on a file
 // that exists.
-func (b *builder) tolerateArchived(source map[string]string) []override {
+func (b *builder) tolerateArchived(source map[string]string) []Override {
 	command := source["archive_command"]
 	if b.maybeArchived == 0 || source["archive_library"] != "" {
 		return nil
@@ -80,6 +80,6 @@ func (b *builder) tolerateArchived(source map[string]string) []override {
 		command = rest // without the guard of an earlier restore, which this one covers
 	}
 	guard := fmt.Sprintf(`case %%f in *.history) expr %%f "<=" %s >/dev/null && trap "exit 0" EXIT;; esac; `, last)
-	return []override{{"archive_command", guard + command,
+	return []Override{{"archive_command", guard + command,
 		fmt.Sprintf("an earlier restore in place may have archived the history files up to %s, which must not block the archiver; undo this once the archive has them all", last)}}
 }

@@ -17,9 +17,9 @@ import (
 // Owner identifies an operating system account.
 type Owner struct{ UID, GID int }
 
-// as runs fn with the owner's rights to files. Whoever owns a directory may swap a folder of it for a link at any moment: so the link leads nowhere that the owner
+// Do runs fn with the owner's rights to files. Whoever owns a directory may swap a folder of it for a link at any moment: so the link leads nowhere that the owner
 // could not write to without us. A nil Owner is whoever runs this.
-func (o *Owner) as(fn func() error) error {
+func (o *Owner) Do(fn func() error) error {
 	if o == nil {
 		return fn()
 	}
@@ -35,23 +35,17 @@ func (o *Owner) as(fn func() error) error {
 	return <-done
 }
 
-// Claim creates a directory that only the owner can access, unless it exists.
-func (o *Owner) Claim(dir string) error { return o.claim(dir) }
-
-// Do runs fn with the owner's rights to files.
-func (o *Owner) Do(fn func() error) error { return o.as(fn) }
-
-// claim makes a directory for the owner alone, and those above it that are absent, which others may pass. One that exists is taken as it is.
-func (o *Owner) claim(dir string) error {
+// Claim makes a directory for the owner alone, and those above it that are absent, which others may pass. One that exists is taken as it is.
+func (o *Owner) Claim(dir string) error {
 	made := func() error { return makeAll(dir) }
-	err := o.as(made)
+	err := o.Do(made)
 	if o == nil || !errors.Is(err, fs.ErrPermission) {
 		return err
 	}
 	if err := o.handOver(dir); err != nil {
 		return err
 	}
-	return o.as(made)
+	return o.Do(made)
 }
 
 func makeAll(dir string) error {

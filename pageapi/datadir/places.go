@@ -52,7 +52,7 @@ func placeName(link *Entry) string {
 
 // Discard removes what a failed Write has left of a tree, and nothing else. Its places remain, and can be used again.
 func Discard(t *Tree, dir string, owner *Owner) error {
-	return owner.as(func() error {
+	return owner.Do(func() error {
 		for _, e := range slices.Backward(t.Entries()) {
 			err := os.Remove(filepath.Join(dir, filepath.FromSlash(e.Path)))
 			if err != nil && !errors.Is(err, fs.ErrNotExist) {

@@ -20,7 +20,7 @@ func ofStandby(settings map[string]string) bool {
 }
 
 // recoverySettings returns the overrides that control the copy's recovery. source holds the source's settings.
-func (b *builder) recoverySettings(source map[string]string) (out []override) {
+func (b *builder) recoverySettings(source map[string]string) (out []Override) {
 	if b.o.Standby == nil {
 		return b.tolerateArchived(source)
 	}
@@ -32,7 +32,7 @@ func (b *builder) recoverySettings(source map[string]string) (out []override) {
 		case "update_process_title":
 			why = "the mount reads the standby's progress from it"
 		}
-		out = append(out, override{s[0], s[1], why})
+		out = append(out, Override{s[0], s[1], why})
 	}
 	return out
 }

@@ -108,12 +108,8 @@ func (b *builder) salvage(ctx context.Context) error {
 	return nil
 }
 
-// markInvalid keeps queries from using an index. An intact one is still maintained, so it goes on enforcing uniqueness.
-func (b *builder) markInvalid(ctx context.Context, classes *pgcatalog.Classes, index pg.Oid, intact bool) error {
-	return b.markAllInvalid(ctx, classes, []pg.Oid{index}, intact)
-}
-
-func (b *builder) markAllInvalid(ctx context.Context, classes *pgcatalog.Classes, indexes []pg.Oid, intact bool) error {
+// markInvalid keeps queries from using indexes. Intact ones are still maintained, so they go on enforcing uniqueness.
+func (b *builder) markInvalid(ctx context.Context, classes *pgcatalog.Classes, indexes []pg.Oid, intact bool) error {
 	fork, flags, err := classes.IndexFlags(ctx, indexes)
 	if err != nil {
 		return err

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io/fs"
 
+	"everpage/pageapi/pgcatalog"
 	"everpage/wal/pg"
 )
 
@@ -84,10 +85,7 @@ type Database struct {
 }
 
 // RelMap is one pg_filenode.map. Spc is pg.GlobalTablespace and DB 0 for the shared one.
-type RelMap struct {
-	Spc, DB pg.Oid
-	Data    []byte
-}
+type RelMap = pgcatalog.RelMap
 
 // Tablespace is a user-defined tablespace. Location is empty for an in-place tablespace.
 type Tablespace struct {

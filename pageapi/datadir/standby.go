@@ -50,10 +50,10 @@ func (b *builder) standby() error {
 		return err
 	}
 	b.tree.CheckPoint, b.tree.Timeline = c.CheckPoint, tli
-	size := uint64(c.WALSegmentSize)
-	number, perID := uint64(redo)/size, (1<<32)/size
+	size := wal.SegmentSize(c.WALSegmentSize)
+	segment := wal.Segment{Timeline: tli, Number: size.Number(redo)}
 	var label strings.Builder
-	fmt.Fprintf(&label, "START WAL LOCATION: %s (file %08X%08X%08X)\n", redo, tli, number/perID, number%perID)
+	fmt.Fprintf(&label, "START WAL LOCATION: %s (file %s)\n", redo, segment.Name(size))
 	fmt.Fprintf(&label, "CHECKPOINT LOCATION: %s\nBACKUP METHOD: streamed\nBACKUP FROM: standby\n", c.CheckPoint)
 	fmt.Fprintf(&label, "START TIME: %s\nLABEL: everpage\nSTART TIMELINE: %d\n", b.o.Now.UTC().Format("2006-01-02 15:04:05 MST"), tli)
 	files := map[string][]byte{ControlPath: content, "backup_label": []byte(label.String())}

@@ -366,7 +366,7 @@ func (b *builder) relations(ctx context.Context) error {
 		if x.Rel != y.Rel && x.DB == y.DB && x.Spc == y.Spc { // as nearly always
 			return cmp.Compare(x.Rel, y.Rel)
 		}
-		return pg.PageKey{RelFork: x.RelFork}.Compare(pg.PageKey{RelFork: y.RelFork})
+		return compareForks(x.RelFork, y.RelFork)
 	})
 	b.tree.Forks = all[:0] // filtered in place
 	for i, r := range all {

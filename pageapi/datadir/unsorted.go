@@ -19,7 +19,7 @@ func (b *builder) markUnsorted(ctx context.Context) error {
 	for database, indexes := range b.o.Unsorted {
 		classes, err := pgcatalog.ReadClasses(ctx, pages, b.o.At, b.c.catalogs(), database)
 		if err == nil {
-			err = b.markAllInvalid(ctx, classes, indexes, true)
+			err = b.markInvalid(ctx, classes, indexes, true)
 		}
 		if err != nil {
 			return fmt.Errorf("could not mark the indexes of database %d that have another sort order: %w", database, err)

@@ -81,7 +81,7 @@ func Write(ctx context.Context, t *Tree, dir string, o WriteOptions) error {
 	if w.o.Every <= 0 {
 		w.o.Every = time.Second
 	}
-	if err := o.Owner.as(func() error { return w.write(ctx) }); err != nil {
+	if err := o.Owner.Do(func() error { return w.write(ctx) }); err != nil {
 		return &IncompleteError{dir, err}
 	}
 	return nil
@@ -125,13 +125,13 @@ func (w *writer) path(e *Entry) string { return filepath.Join(w.dir, filepath.Fr
 // makePlaces makes the directory and those of tablespaces.
 func makePlaces(t *Tree, dir string, owner *Owner) error {
 	if !t.rest {
-		if err := owner.claim(dir); err != nil {
+		if err := owner.Claim(dir); err != nil {
 			return err
 		}
 	}
 	for _, e := range t.Entries() {
 		if e.Mode.Type() == fs.ModeSymlink {
-			if err := owner.claim(e.Link); err != nil {
+			if err := owner.Claim(e.Link); err != nil {
 				return fmt.Errorf("%s: %w", placeName(e), err)
 			}
 		}
@@ -277,7 +277,7 @@ func (w *writer) parallel(ctx context.Context, files []*Entry) error {
 		})
 	}
 	// Only who makes a file needs the owner's rights, and a thread of its own.
-	err := w.o.Owner.as(func() error { return w.make(ctx, files, work) })
+	err := w.o.Owner.Do(func() error { return w.make(ctx, files, work) })
 	close(work)
 	wg.Wait()
 	return cmp.Or(context.Cause(ctx), err)
@@ -285,8 +285,7 @@ func (w *writer) parallel(ctx context.Context, files []*Entry) error {
 
 // wantsDirect tells whether a file should bypass the page cache.
 func wantsDirect(e *Entry) bool {
-	_, pages := e.content.(*pageFile)
-	return pages && e.Size >= diskStretch
+	return e.hasPages() && e.Size >= diskStretch
 }
 
 // make makes files, and hands out what is to be written to them.

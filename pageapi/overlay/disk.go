@@ -198,19 +198,11 @@ func readFile(d disk, name string) ([]byte, error) {
 
 // replaceFile makes a file with a content durable, whole or not at all.
 func replaceFile(d disk, name string, content []byte) error {
-	return replaceFileWith(d, name, func(f file) error {
-		_, err := f.WriteAt(content, 0)
-		return err
-	})
-}
-
-// replaceFileWith is replaceFile for a content that write produces.
-func replaceFileWith(d disk, name string, write func(file) error) error {
 	f, err := d.open(name+".new", os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
 	if err != nil {
 		return err
 	}
-	err = write(f)
+	_, err = f.WriteAt(content, 0)
 	if err := errors.Join(err, f.Sync(), f.Close()); err != nil {
 		return err
 	}

@@ -37,19 +37,11 @@ func Dissolve(dir string, uid int) error {
 
 // MarkUsable records that a new overlay is durable, so that it may be mounted after a crash, and who is to do that.
 func MarkUsable(dir string, uid int, supervisor string) error {
-	d, err := openOwned(dir, uid)
-	if err != nil {
-		return err
-	}
-	defer d.close()
-	return replaceFile(d, usableFile, []byte(supervisor))
+	return replaceOwned(dir, uid, usableFile, []byte(supervisor))
 }
 
 // Usable reports whether MarkUsable was called, and Abandon was not.
-func Usable(dir string) bool {
-	_, err := os.Lstat(path.Join(dir, usableFile))
-	return err == nil
-}
+func Usable(dir string) bool { return exists(dir, usableFile) }
 
 // SupervisorOf returns what MarkUsable was given last.
 func SupervisorOf(dir string, uid int) (string, error) {

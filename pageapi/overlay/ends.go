@@ -64,7 +64,7 @@ func encodeEnd(s segment, kind end) []byte {
 	for _, n := range []uint32{s.Spc, s.DB, s.Rel, s.number} {
 		b = be.AppendUint32(b, n)
 	}
-	return be.AppendUint32(b, crc32.Checksum(b, castagnoli))
+	return appendChecksum(b)
 }
 
 func decodeEnd(b []byte) (s segment, kind end, ok bool) {

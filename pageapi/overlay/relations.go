@@ -103,7 +103,7 @@ func (r *relations) encode() []byte {
 			b = be.AppendUint32(b, n)
 		}
 	}
-	return be.AppendUint32(b, crc32.Checksum(b, castagnoli))
+	return appendChecksum(b)
 }
 
 func decodeRelations(major pg.Major, b []byte) (relations, error) {

@@ -32,14 +32,7 @@ func (d *Dir) SetReplaced(replaced bool) error {
 func Replaced(dir string) bool { return exists(dir, replacedFile) }
 
 // AllowReplaced records that a server may run on an overlay although it was replaced. uid is the overlay's owner.
-func AllowReplaced(dir string, uid int) error {
-	d, err := openOwned(dir, uid)
-	if err != nil {
-		return err
-	}
-	defer d.close()
-	return replaceFile(d, allowedFile, nil)
-}
+func AllowReplaced(dir string, uid int) error { return replaceOwned(dir, uid, allowedFile, nil) }
 
 // ForbidReplaced undoes AllowReplaced.
 func (d *Dir) ForbidReplaced() error { return ignoreMissing(d.disk.remove(allowedFile)) }

@@ -43,6 +43,16 @@ func openOwned(dir string, uid int) (disk, error) {
 	return d, nil
 }
 
+// replaceOwned is replaceFile in a directory of the account uid.
+func replaceOwned(dir string, uid int, name string, content []byte) error {
+	d, err := openOwned(dir, uid)
+	if err != nil {
+		return err
+	}
+	defer d.close()
+	return replaceFile(d, name, content)
+}
+
 // hideTablespace moves the files of a new tablespace to LOCATION/.everpage.
 func hideTablespace(location string, major pg.Major, uid, gid int) error {
 	d, err := openOwned(location, uid)

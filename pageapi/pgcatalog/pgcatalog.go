@@ -18,12 +18,7 @@ import (
 )
 
 // Pages reads relations and SLRUs.
-type Pages interface {
-	// ReadBlocks fills dst with consecutive pages of a relation fork, or of an SLRU (see pg.SLRUPage).
-	ReadBlocks(ctx context.Context, fork pg.RelFork, first pg.BlockNumber, at pg.LSN, dst []byte) error
-	// Blocks returns the size of a relation fork.
-	Blocks(ctx context.Context, fork pg.RelFork, at pg.LSN) (pg.BlockNumber, error)
-}
+type Pages = mvcc.Pages
 
 // Source provides the pages of the catalogs and the relation maps that locate them.
 type Source interface {

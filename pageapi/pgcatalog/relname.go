@@ -126,8 +126,11 @@ func (n RelName) forShell() string {
 func quoted(name string) string {
 	for i, c := range name {
 		if (c < 'a' || c > 'z') && c != '_' && (i == 0 || (c < '0' || c > '9') && c != '$') {
-			return `"` + strings.ReplaceAll(name, `"`, `""`) + `"`
+			return Quote(name)
 		}
 	}
 	return name
 }
+
+// Quote puts a name in double quotes, as an SQL identifier.
+func Quote(name string) string { return `"` + strings.ReplaceAll(name, `"`, `""`) + `"` }
