@@ -95,10 +95,7 @@ func BenchmarkPage(b *testing.B) {
 
 // echo answers n bytes to each 64 bytes.
 func echo(b *testing.B, n int) string {
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		b.Fatal(err)
-	}
+	l := listen(b, anyPort)
 	done := make(chan struct{})
 	go func() {
 		defer close(done)

@@ -3,15 +3,11 @@ package pageapi
 import (
 	"context"
 	"fmt"
-	"net"
 	"slices"
 	"sync/atomic"
 	"testing"
 
-	"google.golang.org/grpc"
-
 	"everpage/cluster/placement"
-	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal/pg"
 )
 
@@ -57,20 +53,14 @@ func (f *fakeChanges) Commits(_ context.Context, _ Position, after pg.LSN, _ []p
 func clientOfChanges(t *testing.T, nodes ...*fakeChanges) *Client {
 	m := &placement.Map{Epoch: 1, SegmentBlocks: 16, Replicas: make([][]int, 4)}
 	for i, f := range nodes {
-		l, err := net.Listen("tcp", "127.0.0.1:0")
-		if err != nil {
-			t.Fatal(err)
-		}
+		l := listen(t, anyPort)
 		m.Nodes = append(m.Nodes, placement.Node{Name: fmt.Sprint("n", i), Address: l.Addr().String()})
 		for shard := range m.Replicas {
 			m.Replicas[shard] = append(m.Replicas[shard], i)
 		}
 		f.shardMap.Store(m)
 		f.readable.Store(fakeCommits)
-		server := grpc.NewServer(OpenOptions(t.Context(), nil)...)
-		pb.RegisterPageServiceServer(server, NewServer(f))
-		go server.Serve(l)
-		t.Cleanup(server.Stop)
+		serveOn(t, l, NewServer(f), OpenOptions(t.Context(), nil))
 	}
 	return newTestClient(t, m.Nodes[0].Address)
 }

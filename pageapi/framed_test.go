@@ -9,9 +9,6 @@ import (
 	"testing"
 	"time"
 
-	"google.golang.org/grpc"
-
-	"everpage/cluster/pki"
 	"everpage/cluster/placement"
 	"everpage/cluster/placement/placementtest"
 	"everpage/pageapi/frames"
@@ -58,16 +55,9 @@ func TestClientReadsNothing(t *testing.T) {
 	limits := DefaultLimits()
 	limits.Bytes, limits.Unread = 64<<20, 300*time.Millisecond
 	q := quota.New(limits)
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	pages := NewServer(&fakePages{})
-	s := grpc.NewServer(ServerOptions(t.Context(), pages, q, open{}, func(pki.Identity, net.Addr, string, error) {})...)
-	var served sync.WaitGroup
-	served.Go(func() { s.Serve(l) })
-	t.Cleanup(func() { s.Stop(); served.Wait() })
-	c, err := net.Dial("tcp", l.Addr().String())
+	f := &fakePages{}
+	pages := NewServer(f)
+	c, err := net.Dial("tcp", f.serveAlone(t, pages, limitedOptions(t.Context(), pages, q)))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -102,11 +92,7 @@ func TestRestartedNode(t *testing.T) {
 		read()
 	}
 	n.kill()
-	l, err := net.Listen("tcp", n.address)
-	if err != nil {
-		t.Fatal(err)
-	}
-	n.start(l)
+	n.start(listen(t, n.address))
 	var all sync.WaitGroup
 	for range 8 {
 		all.Go(read)

@@ -19,5 +19,10 @@ func (open) Admit(raw net.Conn) (net.Conn, pki.Identity, error) {
 
 // OpenOptions are those of a server without certificates. pages may be nil.
 func OpenOptions(ctx context.Context, pages *Server) []grpc.ServerOption {
-	return ServerOptions(ctx, pages, quota.New(DefaultLimits()), open{}, func(pki.Identity, net.Addr, string, error) {})
+	return limitedOptions(ctx, pages, quota.New(DefaultLimits()))
+}
+
+// limitedOptions is OpenOptions with the test's own quota.
+func limitedOptions(ctx context.Context, pages *Server, q *quota.Quota) []grpc.ServerOption {
+	return ServerOptions(ctx, pages, q, open{}, func(pki.Identity, net.Addr, string, error) {})
 }

@@ -16,6 +16,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/mem"
 
+	"everpage/cluster/link"
 	"everpage/cluster/placement"
 	"everpage/cluster/placement/placementtest"
 	"everpage/pageapi/datadir"
@@ -229,6 +230,34 @@ func (f *fakePages) State(context.Context, Position, bool) (*ClusterState, error
 	return &ClusterState{LSN: 1000, Cluster: c, Damage: damage, TimelineHistory: []byte("h")}, nil
 }
 
+const anyPort = "127.0.0.1:0"
+
+func listen(t testing.TB, address string) net.Listener {
+	t.Helper()
+	l, err := net.Listen("tcp", address)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return l
+}
+
+// serveOn runs a page service until the test ends.
+func serveOn(t *testing.T, l net.Listener, pages *Server, options []grpc.ServerOption) {
+	s := grpc.NewServer(options...)
+	pb.RegisterPageServiceServer(s, pages)
+	var served sync.WaitGroup
+	served.Go(func() { s.Serve(l) })
+	t.Cleanup(func() { s.Stop(); served.Wait() })
+}
+
+// serveAlone runs a page service over f as the only node of its cluster, and returns its address.
+func (f *fakePages) serveAlone(t *testing.T, pages *Server, options []grpc.ServerOption) string {
+	l := listen(t, anyPort)
+	f.shardMap.Store(placementtest.Single(placement.Node{Name: "n", Address: l.Addr().String()}, 64, 16))
+	serveOn(t, l, pages, options)
+	return l.Addr().String()
+}
+
 // serve runs a page service over the fake on loopback.
 func serve(t *testing.T) (*fakePages, *Client) {
 	t.Helper()
@@ -238,7 +267,7 @@ func serve(t *testing.T) (*fakePages, *Client) {
 }
 
 func newTestClient(t testing.TB, addresses ...string) *Client {
-	c, err := plainClient(addresses)
+	c, err := NewClientWith(addresses, &link.Dialer{Plain: func(string) bool { return true }})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -290,10 +319,7 @@ func (l *connections) cut() {
 
 func newFakeNode(t testing.TB) *fakeNode {
 	t.Helper()
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
+	l := listen(t, anyPort)
 	n := &fakeNode{address: l.Addr().String()}
 	n.start(l)
 	t.Cleanup(func() {

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net"
 	"slices"
 	"testing"
 	"time"
@@ -251,11 +250,7 @@ func TestReaderWaitsOutAnOutage(t *testing.T) {
 		if err := readOne(t.Context(), c, 500, 7); CodeOf(err) != Unavailable {
 			t.Errorf("a plain read of a node that is down: %v", err)
 		}
-		l, err := net.Listen("tcp", n.address)
-		if err != nil {
-			t.Fatal(err)
-		}
-		n.start(l)
+		n.start(listen(t, n.address))
 		if err := <-done; err != nil {
 			t.Errorf("the reader failed: %v", err)
 		}

@@ -15,9 +15,7 @@ import (
 
 	"google.golang.org/grpc"
 
-	"everpage/cluster/pki"
 	"everpage/cluster/placement"
-	"everpage/cluster/placement/placementtest"
 	"everpage/deploy/test/pgtest"
 	"everpage/pageapi/datadir"
 	pb "everpage/pageapi/pagepb/everpage/v1"
@@ -48,6 +46,15 @@ func newCluster(t *testing.T, n int) ([]*fakeNode, *placement.Map) {
 	return nodes, m
 }
 
+// newPair is two nodes that keep every shard, the first one before the second.
+func newPair(t *testing.T) (first, second *fakeNode) {
+	nodes, m := newCluster(t, 2)
+	for shard := range m.Replicas {
+		m.Replicas[shard] = []int{0, 1}
+	}
+	return nodes[0], nodes[1]
+}
+
 // readOne reads a block and verifies it.
 func readOne(ctx context.Context, c *Client, at pg.LSN, block pg.BlockNumber) error {
 	page := make([]byte, pg.BlockSize)
@@ -58,6 +65,14 @@ func readOne(ctx context.Context, c *Client, at pg.LSN, block pg.BlockNumber) er
 		return fmt.Errorf("block %d came for %d", got, block)
 	}
 	return nil
+}
+
+// mustRead is readOne for a read that must succeed.
+func mustRead(t *testing.T, c *Client, at pg.LSN, block pg.BlockNumber) {
+	t.Helper()
+	if err := readOne(t.Context(), c, at, block); err != nil {
+		t.Fatal(err)
+	}
 }
 
 // readers start n goroutines that read blocks until stop is called. Any failed read fails the test.
@@ -137,16 +152,12 @@ func TestAHungOwnerIsAbandoned(t *testing.T) {
 	nodes, m := newCluster(t, 2)
 	c := newTestClient(t, nodes[0].address, nodes[1].address)
 	for block := range pg.BlockNumber(20) {
-		if err := readOne(t.Context(), c, 500, block*16); err != nil {
-			t.Fatal(err)
-		}
+		mustRead(t, c, 500, block*16)
 	}
 	owner := slices.IndexFunc(nodes, func(n *fakeNode) bool { return n.address == m.Owners(pg.PageKey{RelFork: testRel})[0].Address })
 	nodes[owner].stop()
 	before := nodes[1-owner].reads.Load()
-	if err := readOne(t.Context(), c, 500, 0); err != nil {
-		t.Fatal(err)
-	}
+	mustRead(t, c, 500, 0)
 	if nodes[1-owner].reads.Load() == before {
 		t.Error("the other replica was not read")
 	}
@@ -155,10 +166,7 @@ func TestAHungOwnerIsAbandoned(t *testing.T) {
 // A listener that accepts connections and says nothing, as a machine whose processes are stuck.
 func TestANodeThatAcceptsAndNeverAnswers(t *testing.T) {
 	nodes, m := newCluster(t, 2)
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
+	l := listen(t, anyPort)
 	var accepted sync.WaitGroup
 	var mu sync.Mutex
 	var open []net.Conn
@@ -192,9 +200,7 @@ func TestANodeThatAcceptsAndNeverAnswers(t *testing.T) {
 	}
 	c := newTestClient(t, l.Addr().String(), nodes[0].address)
 	for block := range pg.BlockNumber(100) {
-		if err := readOne(t.Context(), c, 500, block*10); err != nil {
-			t.Fatal(err)
-		}
+		mustRead(t, c, 500, block*10)
 		if !isSuspect(c, l.Addr().String()) {
 			t.Fatalf("after block %d the silent node is not avoided", block*10)
 		}
@@ -216,16 +222,12 @@ func TestSlowReadsAreHedgedWithinTheBudget(t *testing.T) {
 	nodes, _ := newCluster(t, 2)
 	c := newTestClient(t, nodes[0].address)
 	for i := range pg.BlockNumber(200) {
-		if err := readOne(t.Context(), c, 500, i); err != nil {
-			t.Fatal(err)
-		}
+		mustRead(t, c, 500, i)
 	}
 	before, asked := c.counts.hedges.Load(), nodes[0].reads.Load()
 	nodes[0].slow.Store(int64(60 * time.Millisecond))
 	for i := range pg.BlockNumber(200) {
-		if err := readOne(t.Context(), c, 500, i); err != nil {
-			t.Fatal(err)
-		}
+		mustRead(t, c, 500, i)
 	}
 	nodes[0].slow.Store(0)
 	if c.counts.hedges.Load() == before && nodes[0].reads.Load() > asked { // on a busy machine it may count as slow before it is
@@ -273,9 +275,7 @@ func TestAnOutdatedAnswerIsNoSignOfLag(t *testing.T) {
 	nodes, _ := newCluster(t, 1)
 	nodes[0].readable.Store(500)
 	c := newTestClient(t, nodes[0].address)
-	if err := readOne(t.Context(), c, 500, 0); err != nil {
-		t.Fatal(err)
-	}
+	mustRead(t, c, 500, 0)
 	n, err := c.node(nodes[0].address)
 	if err != nil {
 		t.Fatal(err)
@@ -292,9 +292,7 @@ func TestAllReplicasSlowAreNotAskedTwice(t *testing.T) {
 		n.slow.Store(int64(5 * time.Millisecond))
 	}
 	for i := range pg.BlockNumber(300) {
-		if err := readOne(t.Context(), c, 500, i); err != nil {
-			t.Fatal(err)
-		}
+		mustRead(t, c, 500, i)
 	}
 	expectHedgesWithinBudget(t, c)
 }
@@ -306,9 +304,7 @@ func TestAReplicaThatIsBehindIsPassedBy(t *testing.T) {
 	nodes[1].readable.Store(400)
 	c := newTestClient(t, nodes[0].address)
 	for block := range pg.BlockNumber(60) {
-		if err := readOne(t.Context(), c, 900, block*16); err != nil {
-			t.Fatal(err)
-		}
+		mustRead(t, c, 900, block*16)
 	}
 	if n := nodes[0].reads.Load() + nodes[1].reads.Load(); n != 0 {
 		t.Errorf("%d reads of LSN 900 were made by nodes that are at 400", n)
@@ -539,9 +535,7 @@ func TestWrongOwnersAreBounded(t *testing.T) {
 func TestMapsOfPastAndFuture(t *testing.T) {
 	nodes, m := newCluster(t, 2)
 	c := newTestClient(t, nodes[0].address)
-	if err := readOne(t.Context(), c, 500, 1); err != nil {
-		t.Fatal(err)
-	}
+	mustRead(t, c, 500, 1)
 	past := *m
 	past.Epoch = 1
 	past.Nodes = []placement.Node{{Name: "gone", Address: "127.0.0.1:" + pgtest.ClosedPort()}, {Name: "gone too", Address: "127.0.0.1:" + pgtest.ClosedPort()}}
@@ -561,9 +555,7 @@ func TestMapsOfPastAndFuture(t *testing.T) {
 	}
 	nodes[0].shardMap.Store(&future)
 	for block := range pg.BlockNumber(60) {
-		if err := readOne(t.Context(), c, 500, block*16); err != nil {
-			t.Fatal(err)
-		}
+		mustRead(t, c, 500, block*16)
 	}
 	if got, _ := c.Map(t.Context()); got.Epoch != 9 {
 		t.Errorf("the client knows the map of epoch %d, want 9", got.Epoch)
@@ -634,14 +626,7 @@ func TestChunksWithReplicasOfTheirOwn(t *testing.T) {
 
 // A page that the caller rejects is requested from another replica.
 func TestARejectedPageIsReplacedByAnotherReplicas(t *testing.T) {
-	a, b := newFakeNode(t), newFakeNode(t)
-	m := placementtest.Single(placement.Node{Name: "a", Address: a.address}, 64, 16)
-	m.Nodes = append(m.Nodes, placement.Node{Name: "b", Address: b.address})
-	for i := range m.Replicas {
-		m.Replicas[i] = []int{0, 1}
-	}
-	a.shardMap.Store(m)
-	b.shardMap.Store(m)
+	a, b := newPair(t)
 	reader := newTestClient(t, a.address).Reader(Position{LSN: 500})
 	read := func(accept func([]byte) bool) error {
 		return reader.ReadPages(t.Context(), testRel, []pg.BlockNumber{1}, make([]byte, pg.BlockSize), accept)
@@ -656,21 +641,11 @@ func TestARejectedPageIsReplacedByAnotherReplicas(t *testing.T) {
 
 // Damage on the way from one replica is noticed, and another one asked.
 func TestADamagedAnswerIsReplacedByAnotherReplicas(t *testing.T) {
-	bad := newFakeNode(t)
+	bad, good := newPair(t)
 	bad.conns.damaging.Store(true)
-	good := newFakeNode(t)
-	m := placementtest.Single(placement.Node{Name: "bad", Address: bad.address}, 64, 16)
-	m.Nodes = append(m.Nodes, placement.Node{Name: "good", Address: good.address})
-	for i := range m.Replicas {
-		m.Replicas[i] = []int{0, 1}
-	}
-	bad.shardMap.Store(m)
-	good.shardMap.Store(m)
 	c := newTestClient(t, bad.address)
 	for block := range pg.BlockNumber(100) {
-		if err := readOne(t.Context(), c, 500, block); err != nil {
-			t.Fatal(err)
-		}
+		mustRead(t, c, 500, block)
 	}
 	if bad.reads.Load() == 0 {
 		t.Error("the damaged replica was never asked")
@@ -777,11 +752,7 @@ func TestOtherAnswersAreVerifiedToo(t *testing.T) {
 	var unaryChange func(any)
 	var streamChange func(int, any) bool
 	f := &fakePages{}
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	s := grpc.NewServer(append(OpenOptions(t.Context(), nil),
+	options := append(OpenOptions(t.Context(), nil),
 		grpc.UnaryInterceptor(func(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
 			resp, err := handler(ctx, req)
 			if unaryChange != nil && err == nil {
@@ -794,13 +765,8 @@ func TestOtherAnswersAreVerifiedToo(t *testing.T) {
 				return handler(srv, ss)
 			}
 			return handler(srv, &changedStream{ServerStream: ss, change: streamChange})
-		}))...)
-	f.shardMap.Store(placementtest.Single(placement.Node{Name: "n", Address: l.Addr().String()}, 64, 16))
-	pb.RegisterPageServiceServer(s, NewServer(f))
-	var served sync.WaitGroup
-	served.Go(func() { s.Serve(l) })
-	t.Cleanup(func() { s.Stop(); served.Wait() })
-	c := newTestClient(t, l.Addr().String())
+		}))
+	c := newTestClient(t, f.serveAlone(t, NewServer(f), options))
 	if n, lsn, err := c.RelSize(t.Context(), Position{}, testRel); n != 1000 || lsn != 1000 || err != nil {
 		t.Fatalf("%d blocks at %s, %v", n, lsn, err)
 	}
@@ -850,18 +816,8 @@ func TestAServerThatHasEnoughRefuses(t *testing.T) {
 	limits := DefaultLimits()
 	limits.Bytes = 2 * pg.BlockSize
 	q := quota.New(limits)
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
 	pages := NewServer(f)
-	s := grpc.NewServer(ServerOptions(t.Context(), pages, q, open{}, func(pki.Identity, net.Addr, string, error) {})...)
-	pb.RegisterPageServiceServer(s, pages)
-	var served sync.WaitGroup
-	served.Go(func() { s.Serve(l) })
-	t.Cleanup(func() { s.Stop(); served.Wait() })
-	f.shardMap.Store(placementtest.Single(placement.Node{Name: "n", Address: l.Addr().String()}, 64, 16))
-	c := newTestClient(t, l.Addr().String())
+	c := newTestClient(t, f.serveAlone(t, pages, limitedOptions(t.Context(), pages, q)))
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	var wg sync.WaitGroup
@@ -873,7 +829,7 @@ func TestAServerThatHasEnoughRefuses(t *testing.T) {
 		})
 	}
 	wg.Wait()
-	_, err = c.Pages(ctx, Position{LSN: 500}, testRel, []pg.BlockNumber{1}, make([]byte, pg.BlockSize))
+	_, err := c.Pages(ctx, Position{LSN: 500}, testRel, []pg.BlockNumber{1}, make([]byte, pg.BlockSize))
 	if err != nil {
 		t.Error(err)
 	}
@@ -899,18 +855,8 @@ func (f *fakeLeases) Lease(_ context.Context, l Lease, d time.Duration) (Lease, 
 
 func TestLeases(t *testing.T) {
 	f := &fakePages{}
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
 	leases := &fakeLeases{}
-	s := grpc.NewServer(OpenOptions(t.Context(), nil)...)
-	pb.RegisterPageServiceServer(s, NewServer(f).WithLeases(leases))
-	var served sync.WaitGroup
-	served.Go(func() { s.Serve(l) })
-	t.Cleanup(func() { s.Stop(); served.Wait() })
-	f.shardMap.Store(placementtest.Single(placement.Node{Name: "n", Address: l.Addr().String()}, 64, 16))
-	c := newTestClient(t, l.Addr().String())
+	c := newTestClient(t, f.serveAlone(t, NewServer(f).WithLeases(leases), OpenOptions(t.Context(), nil)))
 	got, err := c.Lease(t.Context(), Lease{Pos: Position{Branch: 2, LSN: 300}, Holder: "clone x"}, time.Minute)
 	if err != nil || got.ID != 77 || got.Expires.Unix() != 1_900_000_060 || leases.got.Pos != (Position{Branch: 2, LSN: 300}) || leases.got.Holder != "clone x" {
 		t.Errorf("%+v, %v; asked for %+v", got, err, leases.got)
@@ -928,9 +874,7 @@ func TestLeases(t *testing.T) {
 func TestACancelledReadBlamesNoNode(t *testing.T) {
 	nodes, _ := newCluster(t, 1)
 	c := newTestClient(t, nodes[0].address)
-	if err := readOne(t.Context(), c, 500, 0); err != nil {
-		t.Fatal(err)
-	}
+	mustRead(t, c, 500, 0)
 	nodes[0].stop()
 	ctx, cancel := context.WithCancelCause(t.Context())
 	cancel(&transportError{err: Errorf(Unavailable, "another node is down")})

@@ -2,18 +2,11 @@ package pageapi
 
 import (
 	"context"
-	"net"
 	"slices"
 	"strings"
-	"sync"
 	"testing"
 
-	"google.golang.org/grpc"
-
-	"everpage/cluster/placement"
-	"everpage/cluster/placement/placementtest"
 	"everpage/pageapi/datadir"
-	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal/pg"
 )
 
@@ -55,21 +48,8 @@ func (f *brokenPages) Page(_ context.Context, _ Position, key pg.PageKey, dst []
 
 // scanned scans all relations and lists what is damaged.
 func scanned(t *testing.T, f *brokenPages) (rels []pg.Oid, bytes int64, err error) {
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	f.shardMap.Store(placementtest.Single(placement.Node{Name: "n", Address: l.Addr().String()}, 64, 16))
-	ctx, cancel := context.WithCancel(t.Context())
 	pages := NewServer(f)
-	server := grpc.NewServer(OpenOptions(ctx, pages)...)
-	pb.RegisterPageServiceServer(server, pages)
-	var served sync.WaitGroup
-	served.Go(func() { server.Serve(l) })
-	defer served.Wait()
-	defer server.Stop()
-	defer cancel()
-	c := newTestClient(t, l.Addr().String())
+	c := newTestClient(t, f.serveAlone(t, pages, OpenOptions(t.Context(), pages)))
 	s, err := c.Snapshot(t.Context(), Position{})
 	if err != nil {
 		t.Fatal(err)

@@ -1,14 +1,12 @@
 package pageapi
 
 import (
-	"net"
 	"testing"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
-	"everpage/cluster/link"
 	pb "everpage/pageapi/pagepb/everpage/v1"
 	"everpage/wal"
 	"everpage/wal/pg"
@@ -28,19 +26,12 @@ func TestStandbyWithoutItsWALIsRefused(t *testing.T) {
 	line := &Line{Branch: 1, Control: pg.ControlFile{WALSegmentSize: 1 << 20}, History: wal.History{Timeline: 1}}
 	for name, code := range map[string]codes.Code{"never received": codes.NotFound, "removed": codes.FailedPrecondition} {
 		t.Run(name, func(t *testing.T) {
-			l, err := net.Listen("tcp", "127.0.0.1:0")
-			if err != nil {
-				t.Fatal(err)
-			}
+			l := listen(t, anyPort)
 			server := grpc.NewServer(OpenOptions(t.Context(), nil)...)
 			pb.RegisterAdminServiceServer(server, withoutWAL{code: code})
 			go func() { _ = server.Serve(l) }() // until Stop
 			defer server.Stop()
-			c, err := NewClientWith([]string{l.Addr().String()}, &link.Dialer{Plain: func(string) bool { return true }})
-			if err != nil {
-				t.Fatal(err)
-			}
-			defer c.Close()
+			c := newTestClient(t, l.Addr().String())
 			if err := checkWALFrom(t.Context(), c, line, 0x1000028); CodeOf(err) != OutOfWindow {
 				t.Errorf("%v, want OutOfWindow", err)
 			}

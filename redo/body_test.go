@@ -8,8 +8,8 @@ import (
 	"everpage/wal/pg"
 )
 
-// main builds main data out of values of fixed width, without alignment.
-func main(values ...any) []byte {
+// le packs bytes, strings and little-endian values of fixed width, without alignment.
+func le(values ...any) []byte {
 	var b []byte
 	for _, v := range values {
 		switch v := v.(type) {
@@ -31,7 +31,7 @@ func main(values ...any) []byte {
 func anyMajor(n uint8) pg.Major { return pg.MajorFirst + pg.Major(n)%(pg.MajorLast-pg.MajorFirst+1) }
 
 func record(major pg.Major, rmgr wal.Rmgr, info uint8, xid pg.TransactionID, values ...any) *wal.Record {
-	return &wal.Record{Major: major, Rmgr: rmgr, Info: info, XID: xid, Start: 0x1000, End: 0x1080, Main: main(values...)}
+	return &wal.Record{Major: major, Rmgr: rmgr, Info: info, XID: xid, Start: 0x1000, End: 0x1080, Main: le(values...)}
 }
 
 // extracted is Extract of a record that is well-formed and known.
@@ -113,7 +113,7 @@ func (s slruStore) commitTs(xid pg.TransactionID) (ts int64, origin uint16) {
 }
 
 func TestBodyReader(t *testing.T) {
-	r := bodyReader{b: main(uint8(1), uint16(2), uint32(3), uint64(4), int32(2), uint32(5), uint32(6), "ab\x00", uint32(7))}
+	r := bodyReader{b: le(uint8(1), uint16(2), uint32(3), uint64(4), int32(2), uint32(5), uint32(6), "ab\x00", uint32(7))}
 	if r.u8() != 1 || r.u16() != 2 || r.u32() != 3 || r.u64() != 4 || len(r.list(4)) != 8 || string(r.cstring()) != "ab" || r.u32() != 7 || r.short {
 		t.Error("fields are read wrong")
 	}
@@ -121,7 +121,7 @@ func TestBodyReader(t *testing.T) {
 		t.Error("reading past the end isn't noticed")
 	}
 	for _, count := range []int32{-1, 3, 1 << 30, -1 << 31} {
-		r := bodyReader{b: main(count, uint64(0))}
+		r := bodyReader{b: le(count, uint64(0))}
 		if l := r.list(4); l != nil || !r.short || r.u32() != 0 {
 			t.Errorf("a list of %d items fits 8 bytes: %v", count, l)
 		}
@@ -129,7 +129,7 @@ func TestBodyReader(t *testing.T) {
 	if r := (bodyReader{b: []byte("abc")}); r.cstring() != nil || !r.short {
 		t.Error("a string without end is read")
 	}
-	if r := (bodyReader{b: main(uint64(1 << 32))}); r.slruPage(17) != 0 || !r.short {
+	if r := (bodyReader{b: le(uint64(1 << 32))}); r.slruPage(17) != 0 || !r.short {
 		t.Error("an SLRU page of more than 32 bits is read")
 	}
 }

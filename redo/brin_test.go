@@ -15,11 +15,7 @@ func brPage(t testing.TB, typ uint16, items ...[]byte) pg.Page {
 	t.Helper()
 	p := btZero()
 	brinInit(p, typ)
-	for i, item := range items {
-		if err := addItem(p, item, pg.OffsetNumber(i+1)); err != nil {
-			t.Fatal(err)
-		}
-	}
+	mustAddItems(t, p, items)
 	return p
 }
 
@@ -72,12 +68,7 @@ func TestBRINRecords(t *testing.T) {
 		t.Fatal(err)
 	}
 	regular := Tag{ID: 0, Block: 70001}
-	for _, tc := range []struct {
-		name string
-		page pg.Page
-		d    *Delta
-		want string
-	}{
+	expectChanges(t, &brinManager, brShow, []changeCase{
 		{"CREATE_INDEX", btZero(), brDelta(brinCreateIndex, 0, slices.Concat(u32(128), u16(1)), nil), "meta lower=40: a8109cfa 1 80 0"},
 		{"INSERT", brPage(t, brinRegular, item('a', 16)), brDelta(brinInsert, 0, insert, item('b', 20)), "regular upper=8144: a16@16 b20@40"},
 		{"INSERT into a free line pointer", gap, brDelta(brinInsert, 0, insert, item('d', 24)), "regular upper=8128: a16@16 d24@56 c16@32"},
@@ -97,22 +88,13 @@ func TestBRINRecords(t *testing.T) {
 		{"DESUMMARIZE map", set, brDelta(brinDesummarize, 0, slices.Concat(u32(1, 3), u16(2)), nil), "map lower=24: 3=(-1,0)"},
 		{"DESUMMARIZE tuple", brPage(t, brinRegular, item('a', 16), item('b', 16)), brDelta(brinDesummarize, 1, slices.Concat(u32(1, 3), u16(2)), nil),
 			"regular upper=8168: a16@16"},
-	} {
-		if err := brinManager.apply(tc.page, tc.d); err != nil {
-			t.Errorf("%s: %v", tc.name, err)
-		} else if got := brShow(tc.page); got != tc.want {
-			t.Errorf("%s:\n%s, want\n%s", tc.name, got, tc.want)
-		}
-	}
+	})
 }
 
 func TestBRINRefuses(t *testing.T) {
 	a := bytes.Repeat([]byte{1}, 16)
 	insert := slices.Concat(u32(0, 1), u16(2))
-	for name, tc := range map[string]struct {
-		page pg.Page
-		d    *Delta
-	}{
+	expectRefusals(t, &brinManager, map[string]refusal{
 		"tuple into the range map":        {brPage(t, brinRevmap), brDelta(brinInsert, 0, slices.Concat(u32(0, 1), u16(1)), a)},
 		"pointer into a regular page":     {brPage(t, brinRegular), brDelta(brinInsert, 1, insert, nil, Tag{})},
 		"pointer without the page":        {brPage(t, brinRevmap), brDelta(brinInsert, 1, insert, nil)},
@@ -132,11 +114,7 @@ func TestBRINRefuses(t *testing.T) {
 		"a type that there never was":     {brPage(t, brinRegular), brDelta(0x60, 0, u32(5, 1), nil)},
 		"another index method's page":     {btPage(t, 0, 0, 0, btpLeaf), brDelta(brinInsert, 0, slices.Concat(u32(0, 1), u16(1)), a)},
 		"a page whose pointers are wrong": {func() pg.Page { p := brPage(t, brinRegular); p.SetLower(9000); return p }(), brDelta(brinUpdate, 2, slices.Concat(u16(1, 0), insert), nil)},
-	} {
-		if err := brinManager.apply(tc.page, tc.d); err == nil {
-			t.Errorf("%s: no error", name)
-		}
-	}
+	})
 }
 
 func TestBRINMask(t *testing.T) {

@@ -68,11 +68,7 @@ func btPage(t testing.TB, prev, next pg.BlockNumber, level uint32, flags uint16,
 	o.setLevel(level)
 	o.setFlags(flags)
 	o.setCycle(7)
-	for i, item := range items {
-		if err := addItem(p, item, pg.OffsetNumber(i+1)); err != nil {
-			t.Fatal(err)
-		}
-	}
+	mustAddItems(t, p, items)
 	return p
 }
 
@@ -293,10 +289,7 @@ func TestBtreeRefuses(t *testing.T) {
 	heap := pg.Page(make([]byte, pg.BlockSize))
 	heap.Init(0)
 	split := slices.Concat(u32(0), u16(2, 2, 0))
-	for name, tc := range map[string]struct {
-		page pg.Page
-		d    *Delta
-	}{
+	expectRefusals(t, &btreeManager, map[string]refusal{
 		"not a btree page":             {heap, btDelta(btreeInsertLeaf, 0, u16(1), a)},
 		"no main data":                 {leaf(), btDelta(btreeInsertLeaf, 0, nil, a)},
 		"offset 0":                     {leaf(), btDelta(btreeInsertLeaf, 0, u16(0), a)},
@@ -331,11 +324,7 @@ func TestBtreeRefuses(t *testing.T) {
 		"no such block":                {leaf(a), btDelta(btreeInsertLeaf, 1, u16(1), a)},
 		"reuse changes nothing":        {leaf(a), btDelta(btreeReusePage, 0, nil, nil)},
 		"unknown type":                 {leaf(a), btDelta(0xF0, 0, nil, nil)},
-	} {
-		if err := btreeManager.apply(tc.page, tc.d); err == nil {
-			t.Errorf("%s: no error", name)
-		}
-	}
+	})
 }
 
 func TestBtreeMask(t *testing.T) {

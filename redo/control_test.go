@@ -116,7 +116,7 @@ func TestCheckpoints(t *testing.T) {
 
 func TestControlRecords(t *testing.T) {
 	s := ControlState{NextXID: 700, NextOid: 16384, Timeline: 1, PrevTimeline: 1}
-	params := main(int32(100), int32(8), int32(10), int32(2), int32(64), int32(2), uint8(1), uint8(1), uint16(0))
+	params := le(int32(100), int32(8), int32(10), int32(2), int32(64), int32(2), uint8(1), uint8(1), uint16(0))
 	for _, rec := range []*wal.Record{
 		record(15, wal.RmXLOG, 0x30, 0, uint32(24576)),
 		record(15, wal.RmXLOG, 0x60, 0, params),

@@ -113,10 +113,7 @@ func TestApplyLSN(t *testing.T) {
 }
 
 func TestVMTruncate(t *testing.T) {
-	p := heapPage(t)
-	for i := pg.PageHeaderSize; i < pg.BlockSize; i++ {
-		p[i] = 0xFF
-	}
+	p := vmPage()
 	d := Delta{LSN: heapTestLSN, Rmgr: wal.RmStorage, Part: PartVMTruncate, Key: vmKey(1), Main: le(uint32(vmBlocksPerPage + 4*10 + 3))}
 	changed, err := Apply(p, &d, false)
 	if err != nil || !changed {

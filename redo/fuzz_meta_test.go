@@ -88,9 +88,9 @@ func FuzzRelMap(f *testing.F) {
 
 func FuzzSLRU(f *testing.F) {
 	f.Add(uint8(1), false, []byte{1, 0, 0})
-	f.Add(uint8(2), false, main(uint16(3), uint32(4)))
-	f.Add(uint8(3), true, main(uint16(1634), uint32(4), uint8(1)))
-	f.Add(uint8(4), false, main(int64(3), uint16(4), uint16(818)))
+	f.Add(uint8(2), false, le(uint16(3), uint32(4)))
+	f.Add(uint8(3), true, le(uint16(1634), uint32(4), uint8(1)))
+	f.Add(uint8(4), false, le(int64(3), uint16(4), uint16(818)))
 	page := make(pg.Page, pg.BlockSize)
 	f.Fuzz(func(t *testing.T, s uint8, init bool, b []byte) {
 		d := Delta{Major: 15, Rmgr: wal.RmMultiXact, Part: PartSLRU, Key: pg.SLRUPage(pg.SLRU(s), 1), Main: b}

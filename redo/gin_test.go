@@ -15,11 +15,7 @@ func gnPage(t testing.TB, flags uint16, items ...[]byte) pg.Page {
 	t.Helper()
 	p := btZero()
 	ginInit(p, flags)
-	for i, item := range items {
-		if err := addItem(p, item, pg.OffsetNumber(i+1)); err != nil {
-			t.Fatal(err)
-		}
-	}
+	mustAddItems(t, p, items)
 	return p
 }
 
@@ -101,12 +97,7 @@ func TestGinRecords(t *testing.T) {
 		return slices.Concat(u16(off), []byte{replace, 0xEE}, tuple)
 	}
 	lists := slices.Concat(gnSegment(1, 2, 3), gnSegment(9000, 9001))
-	for _, tc := range []struct {
-		name string
-		page pg.Page
-		d    *Delta
-		want string
-	}{
+	expectChanges(t, &ginManager, gnShow, []changeCase{
 		{"CREATE_PTREE", btZero(), gnDelta(ginCreatePTree, 0, slices.Concat(u32(len(lists)), lists), nil), "flags=83 right=-1 max=0 [1 2 3] [9000 9001]"},
 		{"INSERT entry leaf", gnPage(t, ginLeaf, a, c), gnDelta(ginInsert, 0, u16(ginInsertIsLeaf), entry(2, 0, b)), "flags=02 right=-1 max=0 a b c"},
 		{"INSERT entry leaf, replacing", gnPage(t, ginLeaf, a, c), gnDelta(ginInsert, 0, u16(ginInsertIsLeaf), entry(2, 1, b)), "flags=02 right=-1 max=0 a b"},
@@ -130,13 +121,7 @@ func TestGinRecords(t *testing.T) {
 		{"INSERT_LISTPAGE", btZero(), gnDelta(ginInsertListPage, 0, u32(9, 1), a), "flags=10 right=9 max=0 a"},
 		{"DELETE_LISTPAGE meta", btZero(), gnDelta(ginDeleteListPage, 0, slices.Concat(meta, u32(2, 0)), nil), fmt.Sprintf("flags=08 right=-1 max=0 %x", meta)},
 		{"DELETE_LISTPAGE", gnPage(t, ginList, a), gnDelta(ginDeleteListPage, 2, slices.Concat(meta, u32(2, 0)), nil), "flags=04 right=-1 max=0 xid=0"},
-	} {
-		if err := ginManager.apply(tc.page, tc.d); err != nil {
-			t.Errorf("%s: %v", tc.name, err)
-		} else if got := gnShow(tc.page); got != tc.want {
-			t.Errorf("%s:\n%s, want\n%s", tc.name, got, tc.want)
-		}
-	}
+	})
 }
 
 func TestGinRefuses(t *testing.T) {
@@ -145,10 +130,7 @@ func TestGinRefuses(t *testing.T) {
 	dataInner := slices.Concat(u16(ginInsertIsData), make([]byte, 8))
 	entry := slices.Concat(u16(1, 0), a)
 	full := make([]int, 815)
-	for name, tc := range map[string]struct {
-		page pg.Page
-		d    *Delta
-	}{
+	expectRefusals(t, &ginManager, map[string]refusal{
 		"not a gin page":                   {btPage(t, 0, 0, 0, btpLeaf), gnDelta(ginInsert, 0, u16(ginInsertIsLeaf), entry)},
 		"entry into a list page":           {gnPage(t, ginList), gnDelta(ginInsert, 0, u16(ginInsertIsLeaf), entry)},
 		"entry into a posting tree":        {gnLeaf(), gnDelta(ginInsert, 0, u16(ginInsertIsLeaf), entry)},
@@ -178,11 +160,7 @@ func TestGinRefuses(t *testing.T) {
 		"metadata cut":                     {btZero(), gnDelta(ginUpdateMetaPage, 0, make([]byte, 83), nil)},
 		"more pages deleted than said":     {btZero(), gnDelta(ginDeleteListPage, 3, slices.Concat(make([]byte, 56), u32(2, 0)), nil)},
 		"a type that there never was":      {btZero(), gnDelta(0xA0, 0, nil, nil)},
-	} {
-		if err := ginManager.apply(tc.page, tc.d); err == nil {
-			t.Errorf("%s: no error", name)
-		}
-	}
+	})
 }
 
 func TestGinMask(t *testing.T) {

@@ -20,11 +20,7 @@ func giPage(t testing.TB, nsn pg.LSN, right pg.BlockNumber, flags uint16, items 
 	o.setRightLink(right)
 	o.setFlags(flags)
 	binary.LittleEndian.PutUint16(o[14:], gistPageID)
-	for i, item := range items {
-		if err := addItem(p, item, pg.OffsetNumber(i+1)); err != nil {
-			t.Fatal(err)
-		}
-	}
+	mustAddItems(t, p, items)
 	return p
 }
 
@@ -58,13 +54,7 @@ func TestGistRecords(t *testing.T) {
 	}
 	tags := []Tag{{ID: 1, Block: 5}, {ID: 2, Block: 8}, {ID: 3, Block: 9}}
 	rootTags := []Tag{{ID: 1, Block: 0}, {ID: 2, Block: 8}, {ID: 3, Block: 9}}
-	for _, tc := range []struct {
-		name  string
-		page  pg.Page
-		d     *Delta
-		want  string
-		image bool // the change is made to a restored image too, and by it alone
-	}{
+	expectChangesAndImages(t, &gistManager, giShow, []imageCase{
 		{name: "PAGE_UPDATE adds", page: giPage(t, 1, 2, gistLeaf, a), d: giDelta(gistPageUpdate, 0, 5, u16(0, 2), slices.Concat(b, c)),
 			want: "nsn=0/1 right=2 flags=01 a@16 b@32 c@48"},
 		{name: "PAGE_UPDATE to an empty page", page: giPage(t, 1, 2, gistLeaf), d: giDelta(gistPageUpdate, 0, 5, u16(0, 1), b),
@@ -96,27 +86,7 @@ func TestGistRecords(t *testing.T) {
 			want: "nsn=0/1 right=2 flags=03 xid=100000006"},
 		{name: "PAGE_DELETE parent", page: giPage(t, 1, 2, 0, a, b, c), d: giDelta(gistPageDelete, 1, 5, slices.Concat(u32(6, 1), u16(2)), nil),
 			want: "nsn=0/1 right=2 flags=00 a@16 c@32"},
-	} {
-		t.Run(tc.name, func(t *testing.T) {
-			restored, before := slices.Clone(tc.page), slices.Clone(tc.page)
-			if err := gistManager.apply(tc.page, tc.d); err != nil {
-				t.Fatal(err)
-			}
-			if got := giShow(tc.page); got != tc.want {
-				t.Fatalf("the page is\n%s, want\n%s", got, tc.want)
-			}
-			if err := gistManager.afterImage(restored, tc.d); err != nil {
-				t.Fatal(err)
-			}
-			want := before
-			if tc.image {
-				want = tc.page
-			}
-			if !bytes.Equal(restored, want) {
-				t.Fatalf("a restored page is\n%s, want\n%s", giShow(restored), giShow(want))
-			}
-		})
-	}
+	})
 }
 
 // TestGistDeleteLayout holds that offsets lie behind a flag and its padding from 16 on.
@@ -142,10 +112,7 @@ func TestGistRefuses(t *testing.T) {
 	split := slices.Concat(u32(77, 0, 0x55, 3), []byte{1, 0}, u16(2), []byte{1, 0, 0, 0})
 	heap := btZero()
 	heap.Init(0)
-	for name, tc := range map[string]struct {
-		page pg.Page
-		d    *Delta
-	}{
+	expectRefusals(t, &gistManager, map[string]refusal{
 		"not a gist page":             {heap, giDelta(gistPageUpdate, 0, 5, u16(0, 1), a)},
 		"main data cut":               {leaf(), giDelta(gistPageUpdate, 0, 5, u16(0), a)},
 		"fewer tuples than said":      {leaf(), giDelta(gistPageUpdate, 0, 5, u16(0, 2), a)},
@@ -162,11 +129,7 @@ func TestGistRefuses(t *testing.T) {
 		"downlink beyond":             {leaf(a), giDelta(gistPageDelete, 1, 5, slices.Concat(u32(6, 1), u16(2)), nil)},
 		"page reuse names no page":    {leaf(a), giDelta(gistPageReuse, 0, 5, nil, nil)},
 		"unknown type":                {leaf(a), giDelta(0x40, 0, 5, nil, nil)},
-	} {
-		if err := gistManager.apply(tc.page, tc.d); err == nil {
-			t.Errorf("%s: no error", name)
-		}
-	}
+	})
 }
 
 func TestGistMask(t *testing.T) {

@@ -18,11 +18,7 @@ func haPage(t testing.TB, prev, next, bucket uint32, flags uint16, items ...[]by
 	p := pg.Page(make([]byte, pg.BlockSize))
 	hashInit(p, prev, bucket, flags)
 	hashOpaque(p[hashSpecial:]).setNext(next)
-	for i, item := range items {
-		if err := addItem(p, item, pg.OffsetNumber(i+1)); err != nil {
-			t.Fatal(err)
-		}
-	}
+	mustAddItems(t, p, items)
 	return p
 }
 
@@ -87,13 +83,7 @@ func TestHashRecords(t *testing.T) {
 		return slices.Concat(u32(7, 9), u16(tuples), []byte{0, prevIsWritten})
 	}
 	allocate := func(flags byte) []byte { return slices.Concat(u32(4), u16(0x22, 0x12), []byte{flags}) }
-	for _, tc := range []struct {
-		name  string
-		page  pg.Page
-		d     *Delta
-		want  string
-		image bool // the change is made to a restored image too, and by it alone
-	}{
+	expectChangesAndImages(t, &hashManager, haShow, []imageCase{
 		{name: "INIT_META_PAGE", page: btZero(), d: haDelta(hashInitMetaPage, 0, slices.Concat(f64(0), u32(449), u16(307)), nil),
 			want: "prev=-1 next=-1 bucket=-1 flags=08 tuples=0 max=1 high=3 low=1 point=1 free=0 spares=0,1,0,0,0,0,0,0,"},
 		{name: "INIT_META_PAGE of some tuples", page: btZero(), d: haDelta(hashInitMetaPage, 0, slices.Concat(f64(1000), u32(449), u16(307)), nil),
@@ -164,28 +154,7 @@ func TestHashRecords(t *testing.T) {
 			want: "prev=1 next=2 bucket=3 flags=02 c"},
 		{name: "VACUUM_ONE_PAGE meta", page: haMeta(t), d: haDelta(hashVacuumOnePage, 1, slices.Concat(u32(5, 2), u16(1, 2)), nil),
 			want: "prev=-1 next=-1 bucket=-1 flags=08 tuples=-2 max=3 high=7 low=3 point=2 free=0 spares=0,0,1,0,0,0,0,0,"},
-	} {
-		t.Run(tc.name, func(t *testing.T) {
-			restored := slices.Clone(tc.page)
-			before := slices.Clone(tc.page)
-			if err := hashManager.apply(tc.page, tc.d); err != nil {
-				t.Fatal(err)
-			}
-			if got := haShow(tc.page); got != tc.want {
-				t.Fatalf("the page is\n%s, want\n%s", got, tc.want)
-			}
-			if err := hashManager.afterImage(restored, tc.d); err != nil {
-				t.Fatal(err)
-			}
-			want := before
-			if tc.image {
-				want = tc.page
-			}
-			if !bytes.Equal(restored, want) {
-				t.Fatalf("a restored page is\n%s, want\n%s", haShow(restored), haShow(want))
-			}
-		})
-	}
+	})
 }
 
 // TestHashLayouts holds what differs between majors.
@@ -286,10 +255,7 @@ func TestHashRefuses(t *testing.T) {
 	am.set(hashMetaSplitPoint, hashMaxSplitPoints)
 	heap := btZero()
 	heap.Init(0)
-	for name, tc := range map[string]struct {
-		page pg.Page
-		d    *Delta
-	}{
+	expectRefusals(t, &hashManager, map[string]refusal{
 		"not a hash page":            {heap, haDelta(hashInsert, 0, u16(1), a)},
 		"not a metapage":             {bucket(), haDelta(hashInsert, 1, u16(1), nil)},
 		"offset beyond":              {bucket(), haDelta(hashInsert, 0, u16(2), a)},
@@ -313,11 +279,7 @@ func TestHashRefuses(t *testing.T) {
 		"vacuum of a negative count": {bucket(a), haDelta(hashVacuumOnePage, 0, u32(1, -1), nil)},
 		"no such block":              {bucket(a), haDelta(hashSplitComplete, 2, u16(1, 1), nil)},
 		"unknown type":               {bucket(a), haDelta(0xD0, 0, nil, nil)},
-	} {
-		if err := hashManager.apply(tc.page, tc.d); err == nil || errors.Is(err, errNoChange) {
-			t.Errorf("%s: %v, want an error", name, err)
-		}
-	}
+	})
 }
 
 func TestHashMask(t *testing.T) {

@@ -30,26 +30,6 @@ const (
 	heapTestStart = pg.LSN(0x1F00) // LSN of the pages before
 )
 
-// le packs numbers: uint8, uint16 and uint32 as themselves, bytes as they are.
-func le(parts ...any) []byte {
-	var b []byte
-	for _, p := range parts {
-		switch v := p.(type) {
-		case uint8:
-			b = append(b, v)
-		case uint16:
-			b = binary.LittleEndian.AppendUint16(b, v)
-		case uint32:
-			b = binary.LittleEndian.AppendUint32(b, v)
-		case []byte:
-			b = append(b, v...)
-		default:
-			panic(fmt.Sprintf("%T", p))
-		}
-	}
-	return b
-}
-
 // tuple is a whole heap tuple with its data at byte 24.
 func tuple(xmin, xmax uint32, ctidBlock pg.BlockNumber, ctidOff, infomask2, infomask uint16, body string) []byte {
 	return le(xmin, xmax, uint32(9), uint16(ctidBlock>>16), uint16(ctidBlock), ctidOff, infomask2, infomask, uint8(24), uint8(0), []byte(body))

@@ -82,11 +82,7 @@ func TestStorageTruncateClearsMaps(t *testing.T) {
 	ch := extracted(t, record(15, wal.RmStorage, 0x20, 700, uint32(blocks), someRel, int32(7)), &ControlState{})
 	for i := range ch.Pages {
 		d := &ch.Pages[i].Delta
-		p := make(pg.Page, pg.BlockSize)
-		p.Init(0)
-		for i := 24; i < len(p); i++ {
-			p[i] = 0xFF
-		}
+		p := vmPage()
 		p.SetLSN(0x77)
 		if changed, err := Apply(p, d, false); err != nil || !changed || p.LSN() != 0x77 {
 			t.Fatalf("part %d: %v %v, LSN %s", d.Part, changed, err, p.LSN())
@@ -289,9 +285,9 @@ func TestSilentRecords(t *testing.T) {
 // Pitfall: 17 names pages of logs in eight bytes.
 func TestCLOGTruncate(t *testing.T) {
 	for _, m := range pg.Majors() {
-		body := main(int32(64), uint32(64*32768), uint32(5))
+		body := le(int32(64), uint32(64*32768), uint32(5))
 		if m >= 17 {
-			body = main(int64(64), uint32(64*32768), uint32(5))
+			body = le(int64(64), uint32(64*32768), uint32(5))
 		}
 		rec := record(m, wal.RmCLOG, 0x10, 0, body)
 		st := ControlState{NextXID: 70 * 32768, OldestXID: 3, OldestXIDDB: 1}
@@ -339,11 +335,11 @@ func TestCommitTsTruncateAndTurnOff(t *testing.T) {
 // A delta of an SLRU must not be taken for one of a relation, nor its indexes leave the page.
 func TestSLRUPayloads(t *testing.T) {
 	for s, bad := range map[pg.SLRU][][]byte{
-		pg.Xact:             {main(uint8(4)), main(uint8(1), uint8(0)), main(uint8(1), uint16(32768))},
-		pg.MultiXactOffsets: {main(uint16(2048), uint32(1)), main(uint16(1), uint8(1))},
-		pg.MultiXactMembers: {main(uint8(0)), main(uint16(1635), uint32(1), uint8(1), uint32(1), uint8(1)), main(uint16(3), uint32(1))},
-		pg.CommitTs:         {main(uint64(1)), main(uint64(1), uint16(1), uint16(819)), main(uint64(1), uint16(1), uint8(0))},
-		pg.SLRU(9):          {main(uint8(1))},
+		pg.Xact:             {le(uint8(4)), le(uint8(1), uint8(0)), le(uint8(1), uint16(32768))},
+		pg.MultiXactOffsets: {le(uint16(2048), uint32(1)), le(uint16(1), uint8(1))},
+		pg.MultiXactMembers: {le(uint8(0)), le(uint16(1635), uint32(1), uint8(1), uint32(1), uint8(1)), le(uint16(3), uint32(1))},
+		pg.CommitTs:         {le(uint64(1)), le(uint64(1), uint16(1), uint16(819)), le(uint64(1), uint16(1), uint8(0))},
+		pg.SLRU(9):          {le(uint8(1))},
 	} {
 		for _, b := range bad {
 			d := Delta{Major: 15, Rmgr: wal.RmTransaction, Part: PartSLRU, Key: pg.SLRUPage(s, 0), Main: b}
@@ -360,11 +356,5 @@ func TestSLRUPayloads(t *testing.T) {
 
 // SLRUSegmentsBefore keeps those of the existing segments that the truncation removes. It reuses the slice.
 func SLRUSegmentsBefore(t *SLRUTruncate, segments []uint32) []uint32 {
-	kept := segments[:0]
-	for _, s := range segments {
-		if t.Deletes(s) {
-			kept = append(kept, s)
-		}
-	}
-	return kept
+	return slices.DeleteFunc(segments, func(s uint32) bool { return !t.Deletes(s) })
 }

@@ -10,9 +10,9 @@ import (
 
 // createMulti has members with xids first, first+1, … and statuses 0 to 5 in turn.
 func createMulti(id, offset, n, first uint32) *wal.Record {
-	b := main(id, offset, int32(n))
+	b := le(id, offset, int32(n))
 	for i := range n {
-		b = append(b, main(first+i, uint32(i%6))...)
+		b = append(b, le(first+i, uint32(i%6))...)
 	}
 	return record(15, wal.RmMultiXact, 0x20, 0, b)
 }
@@ -257,9 +257,9 @@ func TestMultiRefusals(t *testing.T) {
 func TestMultiXact19(t *testing.T) {
 	const start = 1<<32 - 3 // goes on beyond what 32 bits hold
 	create := func(id uint32, offset uint64, n uint32) *wal.Record {
-		b := main(id, uint32(0), offset, int32(n))
+		b := le(id, uint32(0), offset, int32(n))
 		for i := range n {
-			b = append(b, main(1000+i, uint32(i%6))...)
+			b = append(b, le(1000+i, uint32(i%6))...)
 		}
 		return record(19, wal.RmMultiXact, 0x20, 0, b)
 	}

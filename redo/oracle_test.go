@@ -69,15 +69,8 @@ func newReplayer(t *testing.T, major pg.Major, base string) *replayer {
 	for f := range r.sizes {
 		r.initial[f.DB] = true
 	}
-	b, err := os.ReadFile(filepath.Join(base, "global", "pg_control"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	control, err := pg.ReadControl(b)
-	if err != nil {
-		t.Fatal(err)
-	}
-	r.state = redo.NewControlState(control.Copy, control.CheckPoint, &control)
+	control := readControl(t, base)
+	r.state = redo.NewControlState(control.Copy, control.CheckPoint, control)
 	return r
 }
 
@@ -85,75 +78,82 @@ func newReplayer(t *testing.T, major pg.Major, base string) *replayer {
 func loadRelations(t *testing.T, dir string) (map[pg.PageKey]pg.Page, map[pg.RelFork]pg.BlockNumber) {
 	t.Helper()
 	pages, sizes := map[pg.PageKey]pg.Page{}, map[pg.RelFork]pg.BlockNumber{}
-	var walk func(path, name string)
-	walk = func(path, name string) {
-		entries, err := os.ReadDir(path)
+	eachRelationFile(t, dir, "", func(name string, f pg.File, _ fs.FileInfo) {
+		b := readFile(t, dir, name)
+		first := f.Segment * pg.SegmentBlocks
+		n := pg.BlockNumber(len(b) / pg.BlockSize)
+		sizes[f.Rel] = max(sizes[f.Rel], first+n)
+		for i := range n {
+			pages[pg.PageKey{RelFork: f.Rel, Block: first + i}] = b[int(i)*pg.BlockSize : int(i+1)*pg.BlockSize]
+		}
+	})
+	return pages, sizes
+}
+
+// eachRelationFile calls fn for the relation files in and below a subdirectory of a data directory. Names are relative to dir.
+func eachRelationFile(t *testing.T, dir, below string, fn func(name string, f pg.File, info fs.FileInfo)) {
+	entries, err := os.ReadDir(filepath.Join(dir, below))
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, e := range entries {
+		name := filepath.Join(below, e.Name())
+		info, err := os.Stat(filepath.Join(dir, name)) // through the links of pg_tblspc
+		if errors.Is(err, fs.ErrNotExist) && e.Type()&fs.ModeSymlink != 0 {
+			continue
+		}
 		if err != nil {
 			t.Fatal(err)
 		}
-		for _, e := range entries {
-			path, name := filepath.Join(path, e.Name()), filepath.ToSlash(filepath.Join(name, e.Name()))
-			info, err := os.Stat(path) // through the links of pg_tblspc
-			if errors.Is(err, fs.ErrNotExist) && e.Type()&fs.ModeSymlink != 0 {
-				continue
-			}
-			if err != nil {
-				t.Fatal(err)
-			}
-			if info.IsDir() {
-				walk(path, name)
-				continue
-			}
-			f, err := pg.Classify(name)
-			if err != nil {
-				t.Fatal(err)
-			}
-			if f.Kind != pg.FileRelation {
-				continue
-			}
-			b, err := os.ReadFile(path)
-			if err != nil {
-				t.Fatal(err)
-			}
-			first := f.Segment * pg.SegmentBlocks
-			n := pg.BlockNumber(len(b) / pg.BlockSize)
-			sizes[f.Rel] = max(sizes[f.Rel], first+n)
-			for i := range n {
-				pages[pg.PageKey{RelFork: f.Rel, Block: first + i}] = b[int(i)*pg.BlockSize : int(i+1)*pg.BlockSize]
-			}
+		if info.IsDir() {
+			eachRelationFile(t, dir, name, fn)
+			continue
+		}
+		f, err := pg.Classify(name)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if f.Kind == pg.FileRelation {
+			fn(name, f, info)
 		}
 	}
-	walk(dir, "")
-	return pages, sizes
 }
 
 // replay goes through a directory of segments from the base's checkpoint on.
 func (r *replayer) replay(dir string) {
 	r.t.Helper()
+	eachRecord(r.t, dir, r.major, &r.state, func(rec *wal.Record) {
+		r.records++
+		r.record(rec)
+	})
+}
+
+// eachRecord reads a directory of segments from the checkpoint of a control state on.
+func eachRecord(t *testing.T, dir string, major pg.Major, from *redo.ControlState, fn func(*wal.Record)) {
+	t.Helper()
 	size, err := wal.DetectSegmentSize(dir)
 	if err != nil {
-		r.t.Fatal(err)
+		t.Fatal(err)
 	}
-	src, err := wal.OpenDir(dir, size, wal.History{Timeline: 1})
+	src, err := wal.OpenDir(dir, size, wal.History{Timeline: from.Timeline})
 	if err != nil {
-		r.t.Fatal(err)
+		t.Fatal(err)
 	}
 	defer src.Close()
-	reader, err := wal.NewReader(src, wal.ReaderOptions{SegmentSize: size, Major: r.major})
+	reader, err := wal.NewReader(src, wal.ReaderOptions{SegmentSize: size, Major: major})
 	if err != nil {
-		r.t.Fatal(err)
+		t.Fatal(err)
 	}
-	reader.Seek(r.state.CheckPointRedo)
+	reader.Seek(from.CheckPointRedo)
 	for {
 		rec, err := reader.Next()
 		if wal.IsEnd(err) {
 			return
 		}
 		if err != nil {
-			r.t.Fatal(err)
+			t.Fatal(err)
 		}
-		r.records++
-		r.record(rec)
+		fn(rec)
 	}
 }
 

@@ -29,11 +29,7 @@ func TestSecondSegment(t *testing.T) {
 		}
 		for i := range ch.Pages {
 			if d := &ch.Pages[i].Delta; d.Part == PartVMTruncate {
-				vm := make(pg.Page, pg.BlockSize)
-				vm.Init(0)
-				for k := 24; k < len(vm); k++ {
-					vm[k] = 0xFF
-				}
+				vm := vmPage()
 				if _, err := Apply(vm, d, false); err != nil || ch.Pages[i].Key.Block != 4 {
 					t.Fatalf("%+v: %v", ch.Pages[i].Key, err)
 				}

@@ -16,10 +16,8 @@ func sgPage(t testing.TB, flags uint16, items ...[]byte) pg.Page {
 	p := btZero()
 	spgInit(p, flags, false)
 	o := spgOpaque(p[spgSpecial:])
-	for i, item := range items {
-		if err := addItem(p, item, pg.OffsetNumber(i+1)); err != nil {
-			t.Fatal(err)
-		}
+	mustAddItems(t, p, items)
+	for _, item := range items {
 		if flags&spgLeaf != 0 || item[0]&3 != 0 {
 			o.count(item[0] & 3)
 		}
@@ -132,12 +130,7 @@ func TestSPGistRecords(t *testing.T) {
 	}
 	split := func(same byte) []byte { return slices.Concat(u16(2, 3), []byte{0, same}, more, inner) }
 	vacuum := slices.Concat(u16(1, 1, 1, 1), sgState(55, 0), u16(1), u16(3), u16(4), u16(2), u16(5), u16(2))
-	for _, tc := range []struct {
-		name string
-		page pg.Page
-		d    *Delta
-		want string
-	}{
+	expectChanges(t, &spgistManager, sgShow, []changeCase{
 		{"ADD_LEAF to a chain", sgPage(t, spgLeaf, a, b), sgDelta(spgAddLeaf, 0, 7, sgAddLeafMain(0, 0, 3, 1, 0, 0, sgLeaf("n", 2))),
 			"flags=4 redirects=0 placeholders=0 a>3 b>0 n>2"},
 		{"ADD_LEAF as a chain", sgPage(t, spgLeaf, a, hole), sgDelta(spgAddLeaf, 0, 7, sgAddLeafMain(0, 0, 2, 0, 2, 1, d)),
@@ -198,13 +191,7 @@ func TestSPGistRecords(t *testing.T) {
 			sgDelta(spgVacuumRedirect, 0, 7, slices.Concat(u16(2, 3), u32(9), u16(1, 4))), "flags=4 redirects=0 placeholders=1 - a>2"},
 		{"VACUUM_REDIRECT that removes none", sgPage(t, spgLeaf, sgDead(spgRedirect, 5, 1, 9), a),
 			sgDelta(spgVacuumRedirect, 0, 7, slices.Concat(u16(1, 0), u32(9), u16(1))), "flags=4 redirects=0 placeholders=1 - a>2"},
-	} {
-		if err := spgistManager.apply(tc.page, tc.d); err != nil {
-			t.Errorf("%s: %v", tc.name, err)
-		} else if got := sgShow(tc.page); got != tc.want {
-			t.Errorf("%s:\n%s, want\n%s", tc.name, got, tc.want)
-		}
-	}
+	})
 }
 
 // Offsets lie behind a flag and its padding from 16 on.
@@ -273,10 +260,7 @@ func TestSPGistRefuses(t *testing.T) {
 	wide := sgInner("in", 10, 11)
 	binary.LittleEndian.PutUint16(wide[6+8+8:], 4000) // a node longer than its tuple
 	vacuum := func(n ...int) []byte { return slices.Concat(u16(n[:4]...), sgState(55, 0), u16(n[4:]...)) }
-	for name, tc := range map[string]struct {
-		page pg.Page
-		d    *Delta
-	}{
+	expectRefusals(t, &spgistManager, map[string]refusal{
 		"not an SP-GiST page":           {btPage(t, 0, 0, 0, btpLeaf), sgDelta(spgAddLeaf, 0, 7, sgAddLeafMain(0, 0, 1, 0, 0, 0, a))},
 		"leaf tuple cut":                {leaf(), sgDelta(spgAddLeaf, 0, 7, sgAddLeafMain(0, 0, 1, 0, 0, 0, a[:16]))},
 		"bytes behind the leaf tuple":   {leaf(), sgDelta(spgAddLeaf, 0, 7, sgAddLeafMain(0, 0, 1, 0, 0, 0, append(slices.Clone(a), 0)))},
@@ -318,11 +302,7 @@ func TestSPGistRefuses(t *testing.T) {
 		"vacuum has no second page":   {leaf(a), sgDelta(spgVacuumRoot, 1, 8, slices.Concat(u16(1, 0), sgState(5, 0), u16(1)))},
 		"a type that is gone":         {leaf(a), sgDelta(0x00, 0, 8, nil)},
 		"a type that there never was": {leaf(a), sgDelta(0x90, 0, 8, nil)},
-	} {
-		if err := spgistManager.apply(tc.page, tc.d); err == nil {
-			t.Errorf("%s: no error", name)
-		}
-	}
+	})
 }
 
 func TestSPGistMask(t *testing.T) {

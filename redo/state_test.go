@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"encoding/binary"
 	"fmt"
+	"maps"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -258,30 +259,7 @@ func (c *clusterState) control(rec *wal.Record) {
 
 func (c *clusterState) replayAll(f *workload.Files) {
 	c.t.Helper()
-	size, err := wal.DetectSegmentSize(f.WAL)
-	if err != nil {
-		c.t.Fatal(err)
-	}
-	dir, err := wal.OpenDir(f.WAL, size, wal.History{Timeline: c.state.Timeline})
-	if err != nil {
-		c.t.Fatal(err)
-	}
-	defer dir.Close()
-	reader, err := wal.NewReader(dir, wal.ReaderOptions{SegmentSize: size, Major: c.redoer.Major})
-	if err != nil {
-		c.t.Fatal(err)
-	}
-	reader.Seek(c.state.CheckPointRedo)
-	for {
-		rec, err := reader.Next()
-		if wal.IsEnd(err) {
-			return
-		}
-		if err != nil {
-			c.t.Fatal(err)
-		}
-		c.replay(rec)
-	}
+	eachRecord(c.t, f.WAL, c.redoer.Major, &c.state, c.replay)
 }
 
 // compare holds the state against a cleanly stopped data directory.
@@ -313,18 +291,9 @@ func (c *clusterState) compare(dir string) {
 // compareSLRUs knows one tolerance: pages of zeros may lack on either side, as the end of a file does.
 func (c *clusterState) compareSLRUs(want map[pg.PageKey]pg.Page) {
 	c.t.Helper()
-	keys := map[pg.PageKey]bool{}
-	for k := range want {
-		keys[k] = true
-	}
-	for k := range c.slru {
-		keys[k] = true
-	}
-	sorted := make([]pg.PageKey, 0, len(keys))
-	for k := range keys {
-		sorted = append(sorted, k)
-	}
-	slices.SortFunc(sorted, pg.PageKey.Compare)
+	either := maps.Clone(want)
+	maps.Copy(either, c.slru)
+	sorted := slices.SortedFunc(maps.Keys(either), pg.PageKey.Compare)
 	pages := map[string]int{}
 	segments := func(m map[pg.PageKey]pg.Page) (names []string) {
 		for _, k := range sorted {

@@ -11,7 +11,7 @@ import (
 )
 
 func subxids(from, n uint32) []byte {
-	b := main(int32(n))
+	b := le(int32(n))
 	for i := range n {
 		x := from + i
 		b = binary.LittleEndian.AppendUint32(b, x)
@@ -49,7 +49,7 @@ func TestCommitEverything(t *testing.T) {
 			if m >= 18 {
 				size = 16
 			}
-			stats = main(int32(3), make([]byte, 3*size))
+			stats = le(int32(3), make([]byte, 3*size))
 		}
 		rec := record(m, wal.RmTransaction, 0x30|0x80, 0, int64(99), xinfo,
 			uint32(5), uint32(1663), // database
@@ -164,7 +164,7 @@ func TestPrepare(t *testing.T) {
 			counts = make([]byte, 8)
 		}
 		head := func(total uint32) []byte {
-			b := main(uint32(0x57F94534), total, uint32(800), uint32(5), int64(77), uint32(10), int32(3), int32(0), int32(0), counts, int32(0),
+			b := le(uint32(0x57F94534), total, uint32(800), uint32(5), int64(77), uint32(10), int32(3), int32(0), int32(0), counts, int32(0),
 				uint8(0), uint8(0), uint16(4), uint64(0xABC), int64(1), "gid\x00\x00\x00\x00\x00", uint32(801), uint32(802), uint32(805), uint32(0))
 			return append(b, make([]byte, 24)...)
 		}

@@ -10,7 +10,9 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"testing"
 
+	"everpage/deploy/test/pgtest"
 	"everpage/pageapi/datadir"
 	"everpage/wal/pg"
 )
@@ -181,4 +183,17 @@ func (s *cold) Damaged(_ context.Context, at pg.LSN, fn func(datadir.Damage) err
 		}
 	}
 	return s.check(at)
+}
+
+// stopAndOpen stops a server cleanly, and opens its directory.
+func stopAndOpen(t *testing.T, s *pgtest.Server) *cold {
+	t.Helper()
+	if err := s.Stop(t.Context(), pgtest.Fast); err != nil {
+		t.Fatal(err)
+	}
+	src, err := openCold(s.DataDir())
+	if err != nil {
+		t.Fatal(err)
+	}
+	return src
 }

@@ -1,7 +1,6 @@
 package datadir_test
 
 import (
-	"fmt"
 	"os"
 	"path/filepath"
 	"testing"
@@ -13,11 +12,7 @@ import (
 )
 
 // TestAccessFilesOutside starts servers whose source reads a part of its pg_hba.conf from elsewhere.
-func TestAccessFilesOutside(t *testing.T) {
-	for _, major := range []pg.Major{15, 16} {
-		t.Run(fmt.Sprint(major), func(t *testing.T) { testAccessFilesOutside(t, major) })
-	}
-}
+func TestAccessFilesOutside(t *testing.T) { onMajors(t, testAccessFilesOutside, 15, 16) }
 
 func testAccessFilesOutside(t *testing.T, major pg.Major) {
 	ctx := t.Context()
@@ -54,11 +49,7 @@ func testAccessFilesOutside(t *testing.T, major pg.Major) {
 		t.Fatal(err)
 	}
 	t.Log(tree.Notes)
-	s, err := pgtest.Open(ctx, dir, pgtest.Config{Major: int(major), Dir: t.TempDir()})
-	if err != nil {
-		t.Fatal(err)
-	}
-	pgtest.CloseWith(t, s)
+	s := startOn(t, dir, major, nil)
 	if n := s.MustSQL(t, "postgres", "select count(*) from pg_hba_file_rules where error is not null"); n[0][0] != "0" {
 		t.Errorf("%v lines of pg_hba.conf are wrong", n)
 	}

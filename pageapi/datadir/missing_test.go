@@ -14,15 +14,9 @@ import (
 )
 
 // TestMissingIndex leaves a damaged index out, and nothing else. It also plans salvages, which read the same catalogs.
-func TestMissingIndex(t *testing.T) { missingIndexOn(t, 19) }
+func TestMissingIndex(t *testing.T) { onMajors(t, testMissingIndex, 19) }
 
-func TestMissingIndex_Slow(t *testing.T) { missingIndexOn(t, 14, 15, 18) }
-
-func missingIndexOn(t *testing.T, majors ...pg.Major) {
-	for _, major := range majors {
-		t.Run(fmt.Sprint(major), func(t *testing.T) { testMissingIndex(t, major) })
-	}
-}
+func TestMissingIndex_Slow(t *testing.T) { onMajors(t, testMissingIndex, 14, 15, 18) }
 
 func testMissingIndex(t *testing.T, major pg.Major) {
 	ctx := t.Context()
@@ -31,11 +25,7 @@ func testMissingIndex(t *testing.T, major pg.Major) {
 		"create index lost on s.t using hash(b)", "reindex index s.lost", "create index kept on s.t(b)", "create table gone as select 1 a", "drop table gone",
 		"create table big (a text)", "insert into big select string_agg(md5(i::text), '') from generate_series(1, 1000) i")
 	rel := func(name string) pg.RelFork {
-		r, err := pg.ParseRel(source.MustSQL(t, "postgres", "select pg_relation_filepath('"+name+"')")[0][0])
-		if err != nil {
-			t.Fatal(err)
-		}
-		return pg.RelFork{RelFileLocator: r}
+		return relOf(source.MustSQL(t, "postgres", "select pg_relation_filepath('"+name+"')")[0][0])
 	}
 	toast := source.MustSQL(t, "postgres", "select i.indexrelid::regclass from pg_class c join pg_index i on i.indrelid = c.reltoastrelid where c.relname = 'big'")[0][0]
 	lost, table, class, toastIndex := rel("s.lost"), rel("s.t"), rel("pg_class_oid_index"), rel(toast)
@@ -46,13 +36,7 @@ func testMissingIndex(t *testing.T, major pg.Major) {
 	}
 	orphan := pg.RelFork{Spc: lost.Spc, DB: lost.DB, Rel: 4000000000}
 	freeSpace := pg.RelFork{RelFileLocator: table.RelFileLocator, Fork: pg.FSMFork}
-	if err := source.Stop(ctx, pgtest.Fast); err != nil {
-		t.Fatal(err)
-	}
-	src, err := openCold(source.DataDir())
-	if err != nil {
-		t.Fatal(err)
-	}
+	src := stopAndOpen(t, source)
 	o := datadir.Options{At: src.end, Timeline: 2, Reason: "test", Now: time.Now()}
 	cause := errors.New("resource manager Hash is not redone")
 	for fork, want := range salvages {
@@ -116,11 +100,7 @@ func testMissingIndex(t *testing.T, major pg.Major) {
 	if err := datadir.Write(ctx, tree, dir, datadir.WriteOptions{}); err != nil {
 		t.Fatal(err)
 	}
-	s, err := pgtest.Open(ctx, dir, pgtest.Config{Major: int(major), Dir: t.TempDir()})
-	if err != nil {
-		t.Fatal(err)
-	}
-	pgtest.CloseWith(t, s)
+	s := startOn(t, dir, major, nil)
 	flags := func(want string) {
 		t.Helper()
 		rows := s.MustSQL(t, "postgres", "select indexrelid::regclass, indisvalid, indisready, indislive from pg_index where not (indisvalid and indisready and indislive)")

@@ -24,13 +24,10 @@ func (s *cold) Blocks(_ context.Context, f pg.RelFork, at pg.LSN) (pg.BlockNumbe
 }
 
 // TestSorts tells databases apart by the collations of their indexes, and by what their rows in pg_database say.
-func TestSorts(t *testing.T) {
-	for _, major := range pg.Majors() {
-		t.Run(fmt.Sprint(major), func(t *testing.T) { t.Parallel(); testSorts(t, major) })
-	}
-}
+func TestSorts(t *testing.T) { onMajors(t, testSorts, pg.Majors()...) }
 
 func testSorts(t *testing.T, major pg.Major) {
+	t.Parallel()
 	s := pgtest.New(t, pgtest.Config{Major: int(major), Dir: t.TempDir(), Settings: map[string]string{"autovacuum": "off", "max_prepared_transactions": "1"}})
 	databases := []struct {
 		name  string
@@ -59,13 +56,7 @@ func testSorts(t *testing.T, major pg.Major) {
 		s.MustSQL(t, "second", "create function hello() returns event_trigger language plpgsql as 'begin end'", "create event trigger hello on login execute function hello()")
 	}
 	checkShared := sharedCatalogs(t, s)
-	if err := s.Stop(t.Context(), pgtest.Fast); err != nil {
-		t.Fatal(err)
-	}
-	src, err := openCold(s.DataDir())
-	if err != nil {
-		t.Fatal(err)
-	}
+	src := stopAndOpen(t, s)
 	checkShared(src)
 	rows, err := pgcatalog.Databases(t.Context(), datadir.CatalogSource(src), src.end)
 	if err != nil || len(rows) != len(databases)+2 { // and postgres and template1
@@ -120,17 +111,12 @@ const namedRelations = `select n.nspname, c.relname, c.relkind, pg_relation_file
 	where pg_relation_filepath(c.oid) is not null order by c.oid`
 
 // TestNamesAreTheServers holds names, both ways, against those of a real server.
-func TestNamesAreTheServers(t *testing.T) { namesOn(t, pg.Majors()[0]) }
+func TestNamesAreTheServers(t *testing.T) { onMajors(t, testNames, pg.Majors()[0]) }
 
-func TestNamesAreTheServers_Slow(t *testing.T) { namesOn(t, pg.Majors()[1:]...) }
-
-func namesOn(t *testing.T, majors ...pg.Major) {
-	for _, major := range majors {
-		t.Run(fmt.Sprint(major), func(t *testing.T) { t.Parallel(); testNames(t, major) })
-	}
-}
+func TestNamesAreTheServers_Slow(t *testing.T) { onMajors(t, testNames, pg.Majors()[1:]...) }
 
 func testNames(t *testing.T, major pg.Major) {
+	t.Parallel()
 	ctx := t.Context()
 	s := pgtest.New(t, pgtest.Config{Major: int(major), Dir: t.TempDir(), Settings: map[string]string{"autovacuum": "off", "max_locks_per_transaction": "1000"}})
 	s.MustSQL(t, "postgres", `create database "My Shop"`, "create database gone", "drop database gone", "create table orders as select 1 a")
@@ -160,13 +146,7 @@ func testNames(t *testing.T, major pg.Major) {
 			want[file] = r
 		}
 	}
-	if err := s.Stop(ctx, pgtest.Fast); err != nil {
-		t.Fatal(err)
-	}
-	src, err := openCold(s.DataDir())
-	if err != nil {
-		t.Fatal(err)
-	}
+	src := stopAndOpen(t, s)
 	names, err := pgcatalog.OpenNames(ctx, datadir.CatalogSource(src), src.end)
 	if err != nil {
 		t.Fatal(err)

@@ -17,15 +17,9 @@ import (
 )
 
 // TestServerStarts renders a cleanly stopped server's directory at its last LSN and runs a stock server on it.
-func TestServerStarts(t *testing.T) { serverStartsOn(t, 15) }
+func TestServerStarts(t *testing.T) { onMajors(t, testServerStarts, 15) }
 
-func TestServerStarts_Slow(t *testing.T) { serverStartsOn(t, 14, 16, 17, 18, 19) }
-
-func serverStartsOn(t *testing.T, majors ...pg.Major) {
-	for _, major := range majors {
-		t.Run(fmt.Sprint(major), func(t *testing.T) { testServerStarts(t, major) })
-	}
-}
+func TestServerStarts_Slow(t *testing.T) { onMajors(t, testServerStarts, 14, 16, 17, 18, 19) }
 
 func testServerStarts(t *testing.T, major pg.Major) {
 	ctx := t.Context()
@@ -48,14 +42,7 @@ func testServerStarts(t *testing.T, major pg.Major) {
 	workload(t, source, major, space)
 	want := digests(t, source)
 	committed := source.MustSQL(t, "postgres", "select pg_xact_commit_timestamp(xmin), xmin, a from plain order by a limit 3")
-	if err := source.Stop(ctx, pgtest.Fast); err != nil {
-		t.Fatal(err)
-	}
-
-	src, err := openCold(source.DataDir())
-	if err != nil {
-		t.Fatal(err)
-	}
+	src := stopAndOpen(t, source)
 	dir := filepath.Join(t.TempDir(), "restored")
 	var last datadir.Progress
 	tree, err := datadir.Plan(ctx, src, datadir.Options{At: src.end, Timeline: 7, Reason: "restored by a test", Now: time.Unix(1700000000, 0),
@@ -73,11 +60,7 @@ func testServerStarts(t *testing.T, major pg.Major) {
 		checkClients(t, source, dir)
 	}
 
-	s, err := pgtest.Open(ctx, dir, pgtest.Config{Major: int(major), Dir: t.TempDir(), Settings: map[string]string{"log_min_messages": "log"}})
-	if err != nil {
-		t.Fatal(err)
-	}
-	pgtest.CloseWith(t, s)
+	s := startOn(t, dir, major, map[string]string{"log_min_messages": "log"})
 	log := readFile(t, s.LogFile())
 	if !strings.Contains(log, "database system was shut down at 2023-11-14") {
 		t.Errorf("log: %s", log)
@@ -273,11 +256,7 @@ func testStandby(t *testing.T, s *pgtest.Server, major pg.Major) {
 	if err := os.WriteFile(filepath.Join(dir, "standby.signal"), nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	standby, err := pgtest.Open(ctx, dir, pgtest.Config{Major: int(major), Dir: t.TempDir(), Settings: map[string]string{"primary_conninfo": s.ConnString("postgres"), "hot_standby": "on"}})
-	if err != nil {
-		t.Fatal(err)
-	}
-	pgtest.CloseWith(t, standby)
+	standby := startOn(t, dir, major, map[string]string{"primary_conninfo": s.ConnString("postgres"), "hot_standby": "on"})
 	s.MustSQL(t, "postgres", "create table followed as select g a from generate_series(1, 777) g")
 	lsn, err := s.CurrentLSN(ctx)
 	if err != nil {
@@ -382,4 +361,22 @@ func mkdirFor(t *testing.T, s *pgtest.Server, dir string) {
 	if err := os.Chown(dir, int(st.Uid), int(st.Gid)); err != nil {
 		t.Fatal(err)
 	}
+}
+
+// onMajors runs a subtest for each major version.
+func onMajors(t *testing.T, test func(*testing.T, pg.Major), majors ...pg.Major) {
+	for _, major := range majors {
+		t.Run(fmt.Sprint(major), func(t *testing.T) { test(t, major) })
+	}
+}
+
+// startOn runs a server on a data directory until the test ends.
+func startOn(t *testing.T, dir string, major pg.Major, settings map[string]string) *pgtest.Server {
+	t.Helper()
+	s, err := pgtest.Open(t.Context(), dir, pgtest.Config{Major: int(major), Dir: t.TempDir(), Settings: settings})
+	if err != nil {
+		t.Fatal(err)
+	}
+	pgtest.CloseWith(t, s)
+	return s
 }

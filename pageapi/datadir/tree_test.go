@@ -15,6 +15,7 @@ import (
 	"strings"
 	"testing"
 
+	"everpage/wal"
 	"everpage/wal/pg"
 )
 
@@ -297,10 +298,16 @@ func TestRefusals(t *testing.T) {
 			s.cluster.Control.Copy.NextXID = 10
 			s.cluster.TwoPhase = []TwoPhase{{XID: 10, State: fakeState(96)}}
 		}, "not below"},
-		"fork twice":   {func(s *fake, _ *Options) { s.add(9, pg.MainFork, 1); s.add(9, pg.MainFork, 1) }, "base/5/9 would be written twice"},
-		"not a config": {func(s *fake, _ *Options) { s.cluster.Files = []ConfigFile{{Path: "base/5/1"}} }, "not a configuration file"},
-		"path upwards": {func(s *fake, _ *Options) { s.cluster.Files = []ConfigFile{{Path: "../x.conf"}} }, "not the path of a file"},
-		"damage":       {func(s *fake, _ *Options) { s.damage = []Damage{{RelFork: pg.SLRUPage(pg.Xact, 0).RelFork}} }, "pg_xact: its content is unknown"},
+		"fork twice":       {func(s *fake, _ *Options) { s.add(9, pg.MainFork, 1); s.add(9, pg.MainFork, 1) }, "base/5/9 would be written twice"},
+		"not a config":     {func(s *fake, _ *Options) { s.cluster.Files = []ConfigFile{{Path: "base/5/1"}} }, "not a configuration file"},
+		"path upwards":     {func(s *fake, _ *Options) { s.cluster.Files = []ConfigFile{{Path: "../x.conf"}} }, "not the path of a file"},
+		"damage":           {func(s *fake, _ *Options) { s.damage = []Damage{{RelFork: pg.SLRUPage(pg.Xact, 0).RelFork}} }, "pg_xact: its content is unknown"},
+		"other timeline":   {func(_ *fake, o *Options) { o.Continue = true }, "cannot continue timeline 9"},
+		"short WAL":        {func(_ *fake, o *Options) { o.WAL = &wal.Tail{Last: o.At - 64, End: o.At} }, "do not reach"},
+		"early checkpoint": {func(_ *fake, o *Options) { o.Standby = &Standby{CheckPoint: o.At - 8} }, "cannot have its redo pointer"},
+		"tablespace twice": {func(s *fake, _ *Options) { s.cluster.Tablespaces = []Tablespace{{Oid: 7}, {Oid: 7}} }, "tablespace 7 is listed twice"},
+		"file twice":       {func(s *fake, _ *Options) { s.cluster.Files = []ConfigFile{{Path: "a.conf"}, {Path: "a.conf"}} }, "a.conf is listed twice"},
+		"long segment":     {func(s *fake, _ *Options) { s.slrus[pg.Xact] = []SLRUSegment{{Pages: 33}} }, "has 33 pages"},
 	} {
 		s := newFake(15)
 		o := s.options()

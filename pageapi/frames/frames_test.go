@@ -20,24 +20,7 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 // serve answers one connection until the test ends, and returns its other end and what Serve returned.
 func serve(t *testing.T, ctx context.Context, handle Handler) (net.Conn, <-chan error) {
 	t.Helper()
-	return serveQuick(t, ctx, nil, handle)
-}
-
-func serveQuick(t *testing.T, ctx context.Context, quick Quick, handle Handler) (net.Conn, <-chan error) {
-	t.Helper()
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer l.Close()
-	c, err := net.Dial("tcp", l.Addr().String())
-	if err != nil {
-		t.Fatal(err)
-	}
-	raw, err := l.Accept()
-	if err != nil {
-		t.Fatal(err)
-	}
+	c, raw := pair(t)
 	over := make(chan error, 1)
 	var served sync.WaitGroup
 	served.Go(func() {
@@ -46,7 +29,7 @@ func serveQuick(t *testing.T, ctx context.Context, quick Quick, handle Handler) 
 			over <- err
 			return
 		}
-		over <- Serve(ctx, raw, quick, handle)
+		over <- Serve(ctx, raw, nil, handle)
 	})
 	t.Cleanup(func() { c.Close(); served.Wait() })
 	return c, over

@@ -30,15 +30,10 @@ func TestEvictionBesideLateHalves(t *testing.T) {
 		for range round { // each scene has the same seed
 			s.r.Uint64()
 		}
-		scramble := func(b []byte) {
-			for i := range b {
-				b[i] = byte(s.r.Uint32())
-			}
-		}
 		s.control.DataChecksumVersion = pg.ChecksumVersion
 		s.checkpoint(checkedRedo)
 		lower := int(s.local.Lower())
-		scramble(s.local[lower:checkedTuple]) // as after a vacuum
+		scramble(s.r, s.local[lower:checkedTuple]) // as after a vacuum
 		s.local.SetChecksum(0)
 		kernel := &lateKernel{isCached: [2]bool{s.r.IntN(2) == 0, s.r.IntN(2) == 0}}
 		s.dir.origin.Registration = &Registration{Stored: mountmode.Disposable.Stored()}
@@ -55,7 +50,7 @@ func TestEvictionBesideLateHalves(t *testing.T) {
 		later := pg.Page(bytes.Clone(s.local))
 		upper := checkedTuple - 8*(1+s.r.IntN(900))
 		if s.r.IntN(2) == 0 { // or else the new tuples equal what was there before
-			scramble(later[upper:checkedTuple])
+			scramble(s.r, later[upper:checkedTuple])
 		}
 		later.SetUpper(uint16(upper))
 		later.SetLSN(checkedBase + 10)
@@ -69,16 +64,9 @@ func TestEvictionBesideLateHalves(t *testing.T) {
 				evicted += freed
 				continue
 			}
-			s.with(checkedFile, func(f *File) {
-				_, err := f.WriteAt(later[event*halfPage:][:halfPage], int64(event*halfPage))
-				s.must(err)
-			})
+			s.writeAt(checkedFile, later[event*halfPage:][:halfPage], int64(event*halfPage))
 		}
-		got := make(pg.Page, pg.BlockSize)
-		s.with(checkedFile, func(f *File) {
-			_, err := f.ReadAt(got, 0)
-			s.must(err)
-		})
+		got := pg.Page(s.read(checkedFile))
 		if !bytes.Equal(got[:lower], later[:lower]) || !bytes.Equal(got[upper:], later[upper:]) || got.StoredChecksum() != pg.Checksum(got, 0) {
 			t.Fatalf("round %d: the page is not the one that the server has written", round)
 		}
@@ -167,10 +155,7 @@ func (m *model) writeBackHalf(late []lateHalf) []lateHalf {
 	i := m.r.IntN(len(late))
 	half := late[i]
 	if now := m.names[half.path].now; now != nil && half.offset+halfPage <= int64(len(now.data)) {
-		m.with(half.path, func(f *File) {
-			_, err := f.WriteAt(half.data, half.offset)
-			m.must(err)
-		})
+		m.writeAt(half.path, half.data, half.offset)
 		copy(now.data[half.offset:], half.data)
 	}
 	return slices.Delete(late, i, i+1)

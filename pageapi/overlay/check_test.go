@@ -74,10 +74,7 @@ func (s *checkScene) moveTo(base pg.LSN) {
 }
 
 func (s *checkScene) writePage() {
-	s.with(checkedFile, func(f *File) {
-		_, err := f.WriteAt(s.local, 0)
-		s.must(err)
-	})
+	s.writeAt(checkedFile, s.local, 0)
 }
 
 // differ gives the two versions different data, and these LSNs.
@@ -102,11 +99,7 @@ func (s *checkScene) fate() pageFate {
 	s.writePage()
 	freed, err := s.dir.Evict(s.Context(), Sizes{fileOf(20000): 1}, pg.BlockSize)
 	s.must(err)
-	got := make([]byte, pg.BlockSize)
-	s.with(checkedFile, func(f *File) {
-		_, err := f.ReadAt(got, 0)
-		s.must(err)
-	})
+	got := pg.Page(s.read(checkedFile))
 	exact, reported := bytes.Equal(got, s.local), s.dir.Mismatch() != ""
 	switch {
 	case freed == 0 && exact && !reported && s.dir.Corruption() != "":
@@ -206,8 +199,7 @@ func TestMismatchesAreDurableAndBounded(t *testing.T) {
 	s.differ(beforeRedo, beforeRedo)
 	s.fate()
 	s.fate()
-	s.disk = s.disk.crashed(s.r)
-	s.open()
+	s.crash()
 	if got, want := s.dir.Mismatch(), "1 page differs from the nodes' version: block 0 of base/5/20000 at LSN 12/345678EA"; got != want {
 		t.Errorf("got %q, want %q", got, want)
 	}

@@ -43,8 +43,7 @@ func TestKillAndThenPowerLoss(t *testing.T) {
 		m.must(m.dir.ends.add(whole, s))
 		m.open()
 		m.must(m.disk.syncDir(pagesDir))
-		m.disk = m.disk.crashed(r)
-		m.open()
+		m.crash()
 		m.same()
 	}
 }

@@ -2,6 +2,7 @@ package overlay
 
 import (
 	"bytes"
+	"math/rand/v2"
 	"slices"
 	"testing"
 
@@ -9,13 +10,14 @@ import (
 	"everpage/wal/pg"
 )
 
+func scramble(r *rand.Rand, b []byte) {
+	for i := range b {
+		b[i] = byte(r.Uint32())
+	}
+}
+
 func TestAnyMixOfHalvesKeepsTheChecksum(t *testing.T) {
 	r := randtest.New(t)
-	scramble := func(b []byte) {
-		for i := range b {
-			b[i] = byte(r.Uint32())
-		}
-	}
 	for range 300 {
 		lower := pg.PageHeaderSize + r.IntN(6000)
 		upper := lower + r.IntN(pg.BlockSize-lower+1)>>r.IntN(5)
@@ -23,13 +25,13 @@ func TestAnyMixOfHalvesKeepsTheChecksum(t *testing.T) {
 		first.Init(0)
 		first.SetLower(uint16(lower))
 		first.SetUpper(uint16(upper))
-		scramble(first[pg.PageHeaderSize:])
+		scramble(r, first[pg.PageHeaderSize:])
 		first.SetChecksum(7)
 		generations := []pg.Page{first}
 		for i := range 3 {
 			page := slices.Clone(generations[i])
 			remote := slices.Clone(first)
-			scramble(remote[lower:upper])
+			scramble(r, remote[lower:upper])
 			adoptFreeSpace(page, remote, int(page.Upper()))
 			if !bytes.Equal(page[:lower], first[:lower]) || !bytes.Equal(page[upper:], first[upper:]) {
 				t.Fatalf("bytes outside of %d to %d have changed", lower, upper)

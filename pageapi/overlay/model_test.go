@@ -167,6 +167,13 @@ func (m *model) open() {
 	m.dir.workers = 1         // so that a seed repeats a run
 }
 
+// crash loses the power, and opens what is left.
+func (m *model) crash() {
+	m.Helper()
+	m.disk = m.disk.crashed(m.r)
+	m.open()
+}
+
 // with calls fn with an open file.
 func (m *model) with(p string, fn func(*File)) {
 	m.Helper()
@@ -190,6 +197,15 @@ func (m *model) read(p string) []byte {
 	return data
 }
 
+// writeAt writes to a file without telling the model.
+func (m *model) writeAt(p string, data []byte, offset int64) {
+	m.Helper()
+	m.with(p, func(f *File) {
+		_, err := f.WriteAt(data, offset)
+		m.must(err)
+	})
+}
+
 func (m *model) write(p string, c *content) {
 	m.Helper()
 	piece := []int{2048, 4096, pg.BlockSize}[m.r.IntN(3)]
@@ -201,10 +217,7 @@ func (m *model) write(p string, c *content) {
 	for i := 0; i < n; i += 2048 {
 		clear(data[i : i+8]) // an old LSN lets the page be evicted
 	}
-	m.with(p, func(f *File) {
-		_, err := f.WriteAt(data, int64(at))
-		m.must(err)
-	})
+	m.writeAt(p, data, int64(at))
 	if at+n > len(c.data) {
 		c.data = append(c.data, make([]byte, at+n-len(c.data))...)
 	}
@@ -351,8 +364,7 @@ func TestDirectoryBesideAModel(t *testing.T) {
 				m.same()
 				continue
 			}
-			m.disk = m.disk.crashed(r)
-			m.open()
+			m.crash()
 			m.find()
 		}
 		if round%3 > 0 {
@@ -368,8 +380,7 @@ func TestDirectoryBesideAModel(t *testing.T) {
 				t.Fatalf("%s has %d bytes that differ: %v", p, len(got), err)
 			}
 		}
-		m.disk = m.disk.crashed(r)
-		m.open()
+		m.crash()
 		m.find()
 		if got, err := readFile(m.disk, datadir.ControlPath); err != nil || string(got) != "control" {
 			t.Fatalf("pg_control has %q: %v", got, err)
@@ -397,8 +408,7 @@ func TestFileThatEndsWithinAPage(t *testing.T) {
 				_, err = f.WriteAt(make([]byte, pg.BlockSize/2), end-pg.BlockSize/2)
 				m.must(err)
 			})
-			m.disk = m.disk.crashed(r) // it may have the size, and not the map
-			m.open()
+			m.crash() // it may have the size, and not the map
 			before := m.read(p)
 			if found = len(before) == end && before[end-1] != 0; !found {
 				continue

@@ -13,10 +13,7 @@ const splitFile = "base/5/16384"
 // writeRange writes a range of a file, and of its expected contents.
 func (m *model) writeRange(want []byte, from, to int) {
 	copy(want[from:], bytes.Repeat([]byte{'w'}, to-from))
-	m.with(splitFile, func(f *File) {
-		_, err := f.WriteAt(want[from:to], int64(from))
-		m.must(err)
-	})
+	m.writeAt(splitFile, want[from:to], int64(from))
 }
 
 func TestSplitWriteNeedsNoNodes(t *testing.T) {
@@ -52,8 +49,7 @@ func TestHeadWithoutItsRestIsKept(t *testing.T) {
 			t.Error("a read lacks the write")
 		}
 		persist(m)
-		m.disk = m.disk.crashed(m.r)
-		m.open()
+		m.crash()
 		if !bytes.Equal(m.read(splitFile), want) {
 			t.Errorf("the write is lost in a crash after a %s", name)
 		}

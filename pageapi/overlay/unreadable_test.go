@@ -124,8 +124,7 @@ func TestLostPageStaysUnreadableAfterAMove(t *testing.T) {
 		n.single = datadir.ErrPageLost
 		m.must(m.dir.Advance(t.Context(), move))
 
-		m.disk = m.disk.crashed(m.r)
-		m.open()
+		m.crash()
 		m.with(p, func(f *File) {
 			page := make([]byte, pg.BlockSize)
 			_, err := f.ReadAt(page, lost*pg.BlockSize)
