@@ -56,8 +56,15 @@ func TestEvictedStoreIsBackedUp(t *testing.T) {
 		if round%8 == 7 { // both begin later
 			h := all.lsns[len(all.lsns)-1-rng.IntN(6)]
 			for _, w := range []*world{all, some} {
-				w.expire(h)
-				w.collectPages()
+				if err := w.s.Flush(); err != nil {
+					t.Fatal(err)
+				}
+				if err := w.s.SetHorizon(testBranch, h, nil); err != nil {
+					t.Fatal(err)
+				}
+				if _, err := w.s.Collect(ctx, testBranch, chunk.CollectOptions{BytesPerSecond: 1 << 40, Worth: 1e-9}); err != nil {
+					t.Fatal(err)
+				}
 			}
 			all.compare(some.s, all.lsn)
 		}

@@ -169,7 +169,8 @@ func TestFillSkipsOldLayers(t *testing.T) {
 		if n, err := f.ChunkBytes(t.Context(), testBranch, k); err != nil || n == 0 || n > int64(len(want)) {
 			t.Errorf("without %s: estimated %d bytes, %v", lost.Object, n, err)
 		}
-		if w.must(f.Chunk(t.Context(), testBranch, k)); !bytes.Equal(pages(), want) {
+		w.must(f.Chunk(t.Context(), testBranch, k))
+		if !bytes.Equal(pages(), want) {
 			t.Errorf("without %s: the pages differ", lost.Object)
 		}
 	}

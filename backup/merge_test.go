@@ -96,7 +96,8 @@ func TestBucketShrinksWithoutLocalPages(t *testing.T) {
 	want, got := make(pg.Page, pg.BlockSize), make(pg.Page, pg.BlockSize)
 	for _, at := range append(pins, w.lsn-100, w.lsn) {
 		for _, key := range w.keys {
-			if w.must(all.s.Page(t.Context(), testBranch, key, at, want), w.s.Page(t.Context(), testBranch, key, at, got)); !bytes.Equal(got, want) {
+			w.must(all.s.Page(t.Context(), testBranch, key, at, want), w.s.Page(t.Context(), testBranch, key, at, got))
+			if !bytes.Equal(got, want) {
 				t.Fatalf("page %s at %s differs", key, at)
 			}
 		}

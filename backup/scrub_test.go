@@ -168,7 +168,8 @@ func TestScrubReadsWhatTheRootNeeds(t *testing.T) {
 			found = true
 			objects.Flip(i.Name, i.Size/2)
 			var told []string
-			s := &Scrub{Store: objects, Registry: r, Branches: []uint32{testBranch}, Shards: testShards, Note: func(string) {}, Report: func(p string) { told = append(told, p) }}
+			s := &Scrub{Store: objects, Registry: r, Branches: []uint32{testBranch}, Shards: testShards,
+				Note: func(string) {}, Report: func(p string) { told = append(told, p) }}
 			if err := s.Run(t.Context()); err != nil || len(told) == 0 {
 				t.Errorf("%s is damaged: %v, %v", i.Name, told, err)
 			}
@@ -216,7 +217,8 @@ func TestScrubWhileLayersAreReplaced(t *testing.T) {
 	}
 	for _, damage = range []bool{false, true} {
 		var told []string
-		s := &Scrub{Store: &hooked{objects, layersDir, replace}, Registry: r, Branches: []uint32{testBranch}, Shards: testShards, Note: func(string) {}, Report: func(p string) { told = append(told, p) }}
+		s := &Scrub{Store: &hooked{objects, layersDir, replace}, Registry: r, Branches: []uint32{testBranch},
+			Shards: testShards, Note: func(string) {}, Report: func(p string) { told = append(told, p) }}
 		if err := s.Run(t.Context()); err != nil || len(told) > 0 != damage {
 			t.Errorf("%q, %v; what is new is damaged: %t", told, err, damage)
 		}
@@ -235,7 +237,8 @@ func TestScrubBesideAnUpload(t *testing.T) {
 	}
 	grow()
 	var told []string
-	s := &Scrub{Store: &hooked{objects, manifestsDir, grow}, Registry: r, Branches: []uint32{testBranch}, Shards: testShards, Note: func(string) {}, Report: func(p string) { told = append(told, p) }}
+	s := &Scrub{Store: &hooked{objects, manifestsDir, grow}, Registry: r, Branches: []uint32{testBranch},
+		Shards: testShards, Note: func(string) {}, Report: func(p string) { told = append(told, p) }}
 	if err := s.Run(t.Context()); err != nil || len(told) > 0 {
 		t.Errorf("%q, %v", told, err)
 	}

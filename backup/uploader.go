@@ -199,7 +199,8 @@ var backoff = retry.Backoff{Min: time.Second, Max: 30 * time.Second}
 func (u *Uploader) note(err error) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	if u.st.Err = err; err == nil {
+	u.st.Err = err
+	if err == nil {
 		u.st.Last = time.Now()
 	}
 }

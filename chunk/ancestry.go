@@ -67,7 +67,7 @@ func (s *Store) Fork(parent, child uint32, at pg.LSN) error {
 	s.mu.Lock()
 	p := pb.current()
 	err := checkFork(s, pb, b, at)
-	if err == nil && (at < p.Start || p.Horizon != 0 && at < p.Horizon) {
+	if err == nil && (at < p.Start || (p.Horizon != 0 && at < p.Horizon)) {
 		err = ErrBelowHorizon
 	}
 	if err != nil {

@@ -190,7 +190,10 @@ func TestCheckFinds(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			opt := whole.opt
 			opt.FS = whole.fs.CrashClone(vfs.CrashCloneCfg{})
-			s := mustOpen(t, opt)
+			s, err := Open(opt)
+			if err != nil {
+				t.Fatal(err)
+			}
 			defer func() {
 				if err := s.Close(); err != nil {
 					t.Error(err)
@@ -201,7 +204,9 @@ func TestCheckFinds(t *testing.T) {
 				if err := errors.Join(database(s).Flush(), s.Close()); err != nil {
 					t.Fatal(err)
 				}
-				s = mustOpen(t, opt)
+				if s, err = Open(opt); err != nil {
+					t.Fatal(err)
+				}
 			}
 			var found []string
 			if _, err := s.Check(t.Context(), func(v Violation) { found = append(found, v.Key+" "+v.Text) }); err != nil {
@@ -241,7 +246,8 @@ func TestCheckAfterPartialCollection(t *testing.T) {
 	}
 
 	s, w := openWriter(t, testOptions(vfs.NewMem()))
-	err := errors.Join(w.Transaction(redo.TransactionEnd{Commit: true, XID: 700, Time: 1}, 16, 24), w.Commit(Progress{Start: 8, Consistent: 8, Readable: 32, Resume: 32}),
+	err := errors.Join(w.Transaction(redo.TransactionEnd{Commit: true, XID: 700, Time: 1}, 16, 24),
+		w.Commit(Progress{Start: 8, Consistent: 8, Readable: 32, Resume: 32}),
 		s.Flush(), s.SetHorizon(testBranch, 32, nil))
 	if err != nil {
 		t.Fatal(err)

@@ -20,7 +20,8 @@ func TestCommitOfXID(t *testing.T) {
 	xids := make([]pg.TransactionID, n)
 	for i := range xids {
 		xids[i] = pg.TransactionID(1000 + i)
-		if j := rng.IntN(i + 1); rng.IntN(100) == 0 {
+		j := rng.IntN(i + 1)
+		if rng.IntN(100) == 0 {
 			xids[i], xids[j] = xids[j], xids[i]
 		}
 	}

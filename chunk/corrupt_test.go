@@ -20,8 +20,13 @@ func TestRepair(t *testing.T) {
 	x.opt.testBlockSize = 1 << 10
 	x.reopen()
 	for range 3 {
-		x.advance(80)
-		x.flush()
+		for range 80 {
+			x.step()
+		}
+		x.commit()
+		if err := x.s.Flush(); err != nil {
+			t.Fatal(err)
+		}
 	}
 	flipped := flippedCopies(x)
 	repaired, beside, beyond := 0, 0, 0

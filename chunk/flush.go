@@ -241,7 +241,7 @@ func (s *Store) discard(paths ...string) (err error) {
 func (s *Store) awaitCompactions() error {
 	for {
 		m := database(s).Metrics()
-		if m.Levels[0].Sublevels < int32(s.sublevelLimit) || m.Compact.NumInProgress == 0 && !s.compactions.Queued() {
+		if m.Levels[0].Sublevels < int32(s.sublevelLimit) || (m.Compact.NumInProgress == 0 && !s.compactions.Queued()) {
 			return nil
 		}
 		select {

@@ -31,8 +31,8 @@ func (h *createHook) Create(name string, c vfs.DiskWriteCategory) (vfs.File, err
 	return h.FS.Create(name, c)
 }
 
-// A horizon that is moved while a collection makes the one before durable counts for the next collection only: a crash would bring the older one back, and reads
-// above that would find versions gone.
+// A horizon that is moved while a collection makes the one before durable counts for the next collection only: a crash
+// would bring the older one back, and reads above that would find versions gone.
 func TestHorizonMovesWhileCollecting(t *testing.T) {
 	x := newWorld(t, rand.New(rand.NewPCG(randtest.Seed(t), 31)))
 	hook := &createHook{}
@@ -152,7 +152,8 @@ func TestForkIsReadFromACollectedStore(t *testing.T) {
 	}
 	b.s.SetSource(a.s)
 	for _, x := range []*handmade{a, b} {
-		if err := errors.Join(x.reads(testBranch, pageK, 0x300, 0x110), x.reads(testBranch, pageJ, 0x300, 0x300), x.reads(parentBranch, pageK, 0x250, 0x250)); err != nil {
+		if err := errors.Join(x.reads(testBranch, pageK, 0x300, 0x110), x.reads(testBranch, pageJ, 0x300, 0x300),
+			x.reads(parentBranch, pageK, 0x250, 0x250)); err != nil {
 			t.Error(err)
 		}
 	}

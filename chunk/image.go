@@ -83,7 +83,7 @@ func (t *tableWriter) below(p *format.Prefix, lsn pg.LSN) (d depths.Depth, err e
 		if err != nil {
 			return d, unlessCorrupt(err)
 		}
-		if !ok || VersionKind(v.value[0]) != KindInit && isBase(v.value[0]) {
+		if !ok || (VersionKind(v.value[0]) != KindInit && isBase(v.value[0])) {
 			return d, nil
 		}
 		d.Deltas++

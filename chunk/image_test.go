@@ -113,7 +113,7 @@ func TestImagesBehindATruncation(t *testing.T) {
 func TestImagesGoOn_Slow(t *testing.T) {
 	rng := rand.New(rand.NewPCG(randtest.Seed(t), 0))
 	var made, wrong atomic.Int64
-	for round := 0; round < randtest.Rounds(8) || made.Load() < 100 && round < 8; round++ {
+	for round := 0; round < randtest.Rounds(8) || (made.Load() < 100 && round < 8); round++ {
 		x := newWorld(t, rng)
 		x.close()
 		x.opt.MemtableBytes = 32<<10 + rng.Int64N(1<<20)

@@ -23,7 +23,10 @@ func TestImportKilled_Slow(t *testing.T) {
 	rng := rand.New(rand.NewPCG(randtest.Seed(t), 13))
 	x := newFleet(t, rng, 1)
 	first := x.nodes[0]
-	first.advance(250)
+	for range 250 {
+		first.step()
+	}
+	first.commit()
 	var small bytes.Buffer
 	if _, err := first.s.ExportMetadata(context.Background(), testBranch, 0, 0, &small); err != nil {
 		t.Fatal(err)
@@ -46,7 +49,8 @@ func TestImportKilled_Slow(t *testing.T) {
 		target, calls := rng.IntN(last)+1, 0
 		kill := rng.IntN(2) == 0
 		var clone *vfs.MemFS
-		w := unopenedWorld(t, first.g)
+		w := &world{t: t, rng: rng, fs: vfs.NewCrashableMem(), m: first.m, g: first.g}
+		w.opt = testOptions(w.fs)
 		var lock = make(chan struct{}, 1)
 		w.opt.FS = errorfs.Wrap(w.fs, errorfs.InjectorFunc(func(op errorfs.Op) error {
 			lock <- struct{}{}
@@ -103,7 +107,9 @@ func TestImportKilled_Slow(t *testing.T) {
 				t.Fatal(err)
 			}
 			w.fs, w.opt.FS = clone, clone
-			w.s = mustOpen(t, w.opt)
+			if w.s, err = Open(w.opt); err != nil {
+				t.Fatal(err)
+			}
 		} else if err != nil {
 			full++
 			if !errors.Is(err, syscall.ENOSPC) {

@@ -219,7 +219,7 @@ func (f *LayerFile) PageVersions(ctx context.Context, first pg.PageKey, skip []b
 		q.n--
 	}
 	var err error
-	for ; err == nil && q.n > 0 && (n <= maxPointReads || f.Delta && len(all) == 0); q.n-- {
+	for ; err == nil && q.n > 0 && (n <= maxPointReads || (f.Delta && len(all) == 0)); q.n-- {
 		err = f.seekPage(ctx, &q)
 		q.first.Block++
 	}

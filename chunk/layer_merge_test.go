@@ -119,7 +119,8 @@ func TestMergeLayers_Slow(t *testing.T) {
 			}
 			p, _ := x.s.Progress(testBranch)
 			between := func(lo, hi pg.LSN) pg.LSN { return lo + pg.LSN(rng.Uint64N(uint64(hi-lo)+1)) }
-			if low := max(p.Horizon, p.Consistent, p.Fork+1); rng.IntN(2) == 0 {
+			low := max(p.Horizon, p.Consistent, p.Fork+1)
+			if rng.IntN(2) == 0 {
 				horizon := between(low, x.high)
 				pins := slices.DeleteFunc(slices.Clone(p.Pins), func(pg.LSN) bool { return rng.IntN(4) == 0 })
 				x.pin(horizon, append(pins, between(low, horizon))...)
@@ -130,7 +131,8 @@ func TestMergeLayers_Slow(t *testing.T) {
 				}
 			}
 			for _, k := range stacks {
-				if from := rng.IntN(len(k.layers)); rng.IntN(3) == 0 {
+				from := rng.IntN(len(k.layers))
+				if rng.IntN(3) == 0 {
 					k.merge(from, from+1+rng.IntN(len(k.layers)-from))
 				}
 			}

@@ -12,8 +12,8 @@ import (
 	"everpage/wal/pg"
 )
 
-// TestTablesLikeStairs lays tables over each other like the steps of a stair: there are too many levels of them, but no key is under more than two, so the database
-// compacts nothing, and whoever waited for that would wait for ever.
+// TestTablesLikeStairs lays tables over each other like the steps of a stair: there are too many levels of them, but no
+// key is under more than two, so the database compacts nothing, and whoever waited for that would wait for ever.
 func TestTablesLikeStairs(t *testing.T) {
 	s := cleanStore(t, testOptions(vfs.NewMem()))
 	for step := range 2 * maxSublevels {

@@ -9,8 +9,8 @@ import (
 	"everpage/wal/pg"
 )
 
-// Of a dropped tablespace nothing is listed that is older, also where only the drop itself was recorded, as older releases did; before the drop all is, and what a
-// tablespace that is made anew gets is, too.
+// Of a dropped tablespace nothing is listed that is older, also where only the drop itself was recorded, as older
+// releases did; before the drop all is, and what a tablespace that is made anew gets is, too.
 func TestDroppedTablespace(t *testing.T) {
 	const spc = 2000
 	for _, older := range []bool{false, true} {

@@ -140,7 +140,7 @@ func (x *trimmedPair) compareHistories(at pg.LSN) {
 func TestTrim_Slow(t *testing.T) {
 	rng := rand.New(rand.NewPCG(randtest.Seed(t), 41))
 	x, refused := newTrimmedPair(t, rng), 0
-	for round, rounds := 0, randtest.Rounds(6); round < rounds || refused == 0 && round < 50; round++ {
+	for round, rounds := 0, randtest.Rounds(6); round < rounds || (refused == 0 && round < 50); round++ {
 		x.grow(40 + rng.IntN(60))
 		x.trim([]uint32{testBranch, testBranch, parentBranch}[rng.IntN(3)])
 		p, _ := x.s.Progress(testBranch)
@@ -258,7 +258,8 @@ func TestForkBelowTrimmed(t *testing.T) {
 		trim()
 		w := mustWriter(t, x.s, child)
 		err := w.Commit(Progress{Start: x.m.start, Consistent: x.m.start, Readable: fork.at + 8, Resume: fork.at + 8})
-		if w.Close(); err != nil {
+		w.Close()
+		if err != nil {
 			t.Fatal(err)
 		}
 		x.s.SetSource(fork.source)

@@ -324,8 +324,8 @@ func prove(key []byte, id, name string) []byte {
 	return h.Sum(nil)
 }
 
-// TestVotes: at most five nodes vote, an odd number of them. No removal leaves too few of them that answer: nothing could be agreed on any more, not even that one
-// comes back. Where the dead are removed first, it works.
+// TestVotes: at most five nodes vote, an odd number of them. No removal leaves too few of them that answer: nothing
+// could be agreed on any more, not even that one comes back. Where the dead are removed first, it works.
 func TestVotes(t *testing.T) {
 	w, nodes := three(t)
 	for i := 4; i <= 7; i++ {

@@ -12,8 +12,8 @@ import (
 	"everpage/wal/pg"
 )
 
-// TestNewTablesCostFewEntries: ten thousand new tables, each with a toast table and its index, are reported by three nodes at the same time, a hundred at once. What
-// they report comes into the log together.
+// TestNewTablesCostFewEntries: ten thousand new tables, each with a toast table and its index, are reported by three
+// nodes at the same time, a hundred at once. What they report comes into the log together.
 func TestNewTablesCostFewEntries(t *testing.T) {
 	const tables, perReport, limit = 10_000, 100, 60
 	_, nodes := three(t)

@@ -279,7 +279,8 @@ func TestMultiXact19(t *testing.T) {
 		}
 	}
 	// A checkpoint that began before moves nothing back.
-	if _, err := st.Redo(checkpoint(19, 0x10, pg.CheckPoint{NextMulti: 1020, NextMultiOffset: 5, OldestMulti: 1, Timeline: 1})); err != nil || st.NextMultiOffset != start+7 {
+	if _, err := st.Redo(checkpoint(19, 0x10, pg.CheckPoint{NextMulti: 1020, NextMultiOffset: 5, OldestMulti: 1, Timeline: 1})); err != nil ||
+		st.NextMultiOffset != start+7 {
 		t.Errorf("%v, %d", err, st.NextMultiOffset)
 	}
 	// The counter skips 0 at once.

@@ -73,7 +73,8 @@ func TestCommitEverything(t *testing.T) {
 		if st.NextXID != 903 || st.NewestCommitTs != 902 {
 			t.Errorf("%d: next %d, newest commit time %d", m, st.NextXID, st.NewestCommitTs)
 		}
-		if len(ch.Sizes) != 8 || ch.Sizes[2] != (SizeChange{Op: SizeDrop, Fork: pg.RelFork{RelFileLocator: pg.RelFileLocator{Spc: 1663, DB: 5, Rel: 16384}, Fork: pg.VMFork}}) ||
+		if len(ch.Sizes) != 8 || ch.Sizes[2] != (SizeChange{Op: SizeDrop,
+			Fork: pg.RelFork{RelFileLocator: pg.RelFileLocator{Spc: 1663, DB: 5, Rel: 16384}, Fork: pg.VMFork}}) ||
 			ch.Sizes[7].Fork != (pg.RelFork{RelFileLocator: pg.RelFileLocator{Spc: 1664, DB: 0, Rel: 16385}, Fork: pg.InitFork}) {
 			t.Errorf("%d: drops %v", m, ch.Sizes)
 		}

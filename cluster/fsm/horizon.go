@@ -15,7 +15,7 @@ import (
 const LeaseFormat = 6
 
 func (s *State) setRetention(c *command.SetRetention) error {
-	if c.Retention < 0 || c.Retention > 0 && c.Bytes > 0 {
+	if c.Retention < 0 || (c.Retention > 0 && c.Bytes > 0) {
 		return refuse("invalid retention of %s and %d bytes: specify a positive duration, a WAL size, or neither to retain all history", c.Retention, c.Bytes)
 	}
 	if k := c.Keep; min(k.Daily, k.Monthly) < 0 || max(k.Daily, k.Monthly) > command.MaxPoints || k.WAL < 0 {

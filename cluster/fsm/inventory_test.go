@@ -51,8 +51,8 @@ func (l *line) want(branch uint32, here, gone []uint32) {
 	}
 }
 
-// TestInventoryOfBranches: a branch has what its parent had at the fork, whatever happens to either since; what was dropped below the horizon is forgotten, unless the
-// parent's chunk would come back with it.
+// TestInventoryOfBranches: a branch has what its parent had at the fork, whatever happens to either since; what was
+// dropped below the horizon is forgotten, unless the parent's chunk would come back with it.
 func TestInventoryOfBranches(t *testing.T) {
 	l := importedOn(t, "a")
 	for n := range uint32(5) {
@@ -90,7 +90,8 @@ func TestInventoryOfBranches(t *testing.T) {
 	if _, _, err := l.s.Apply(l.s.Index+1, &command.ReportChunks{Reports: []byte{1, 9}}); !errors.As(err, &refused) {
 		t.Errorf("a report that is cut: %v", err)
 	}
-	if _, _, err := l.s.Apply(l.s.Index+1, &command.ReportChunks{Reports: []byte{9, 0}}); err == nil || errors.As(err, &refused) || !strings.Contains(err.Error(), "newer release") {
+	if _, _, err := l.s.Apply(l.s.Index+1, &command.ReportChunks{Reports: []byte{9, 0}}); err == nil ||
+		errors.As(err, &refused) || !strings.Contains(err.Error(), "newer release") {
 		t.Errorf("a report of a newer release: %v", err)
 	}
 	l.must(&command.Detach{})

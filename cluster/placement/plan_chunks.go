@@ -11,7 +11,7 @@ func (p *planner) apart() {
 	for i := range p.layout.Chunks {
 		o := &p.layout.Chunks[i]
 		pl := &p.places[len(p.layout.Shards)+i]
-		if o.Pinned || useful && p.standsOut(p.usage.Chunks[o.Chunk], 0.5) {
+		if o.Pinned || (useful && p.standsOut(p.usage.Chunks[o.Chunk], 0.5)) {
 			continue
 		}
 		p.giveBack(pl, &p.places[pl.place.Shard])

@@ -13,7 +13,8 @@ func TestLeaderGone(t *testing.T) {
 	t.Parallel()
 	const timeout = 10 * time.Second
 	begin := func(id string) *Raft {
-		r, err := Start(Options{ID: id, Dir: t.TempDir(), Listen: listen(t), Bootstrap: id == "a", Cluster: func() string { return "one" }, Timeout: timeout, Logger: slog.New(slog.DiscardHandler)}, fsm.New(&fsm.State{}))
+		r, err := Start(Options{ID: id, Dir: t.TempDir(), Listen: listen(t), Bootstrap: id == "a",
+			Cluster: func() string { return "one" }, Timeout: timeout, Logger: slog.New(slog.DiscardHandler)}, fsm.New(&fsm.State{}))
 		if err != nil {
 			t.Fatal(err)
 		}

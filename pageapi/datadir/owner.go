@@ -17,8 +17,8 @@ import (
 // Owner identifies an operating system account.
 type Owner struct{ UID, GID int }
 
-// Do runs fn with the owner's rights to files. Whoever owns a directory may swap a folder of it for a link at any moment: so the link leads nowhere that the owner
-// could not write to without us. A nil Owner is whoever runs this.
+// Do runs fn with the owner's rights to files. Whoever owns a directory may swap a folder of it for a link at any
+// moment: so the link leads nowhere that the owner could not write to without us. A nil Owner is whoever runs this.
 func (o *Owner) Do(fn func() error) error {
 	if o == nil {
 		return fn()

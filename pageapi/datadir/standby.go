@@ -24,8 +24,8 @@ type Standby struct {
 	Backup bool
 }
 
-// standby adds pg_control, backup_label and standby.signal. With the label of a primary's backup the server would wait for the record that ends the backup, which
-// there is none (read_backup_label, InitWalRecovery).
+// standby adds pg_control, backup_label and standby.signal. With the label of a primary's backup the server would wait
+// for the record that ends the backup, which there is none (read_backup_label, InitWalRecovery).
 func (b *builder) standby() error {
 	c := b.c.Control
 	redo, tli := b.o.At, c.Copy.Timeline

@@ -376,7 +376,7 @@ func TestDirectoryBesideAModel(t *testing.T) {
 		m.pages = nil
 		for p, n := range m.names {
 			got, err := readFile(m.disk, p)
-			if (n.now == nil) != errors.Is(err, fs.ErrNotExist) || n.now != nil && !bytes.Equal(got, n.now.data) {
+			if (n.now == nil) != errors.Is(err, fs.ErrNotExist) || (n.now != nil && !bytes.Equal(got, n.now.data)) {
 				t.Fatalf("%s has %d bytes that differ: %v", p, len(got), err)
 			}
 		}

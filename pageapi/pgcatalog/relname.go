@@ -125,7 +125,7 @@ func (n RelName) forShell() string {
 // quoted puts a name in double quotes where it needs them.
 func quoted(name string) string {
 	for i, c := range name {
-		if (c < 'a' || c > 'z') && c != '_' && (i == 0 || (c < '0' || c > '9') && c != '$') {
+		if (c < 'a' || c > 'z') && c != '_' && (i == 0 || ((c < '0' || c > '9') && c != '$')) {
 			return Quote(name)
 		}
 	}

@@ -65,7 +65,8 @@ func BenchmarkReceive(b *testing.B) {
 	for b.Loop() {
 		sink := &countingSink{next: first, upTo: end, reached: make(chan struct{})}
 		sink.pos = stream.Position{Timeline: 1, First: first, Next: first, History: wal.History{Timeline: 1}}
-		r, err := stream.NewReceiver(stream.ReceiverOptions{Conninfo: s.ConnString("postgres"), Name: "bench", Slot: slot, SystemID: server.SystemID, Major: server.Major, SegmentSize: server.SegmentSize}, sink)
+		r, err := stream.NewReceiver(stream.ReceiverOptions{Conninfo: s.ConnString("postgres"), Name: "bench",
+			Slot: slot, SystemID: server.SystemID, Major: server.Major, SegmentSize: server.SegmentSize}, sink)
 		if err != nil {
 			b.Fatal(err)
 		}

@@ -62,7 +62,7 @@ func Passing(err error) bool {
 		}
 	}
 	code := sqlState(err)
-	return strings.HasPrefix(code, "57") || strings.HasPrefix(code, "08") && code != codeProtocolViolation // operator intervention, connection exception
+	return strings.HasPrefix(code, "57") || (strings.HasPrefix(code, "08") && code != codeProtocolViolation) // operator intervention, connection exception
 }
 
 // ConnectError describes a failed connection attempt and its remedy.

@@ -15,7 +15,8 @@ func TestSourceOfClone(t *testing.T) {
 		must(t, err)
 		client, err := s.connect()
 		must(t, err)
-		if client.Close(); client.Source() != c.want {
+		client.Close()
+		if client.Source() != c.want {
 			t.Errorf("%+v: the client reads %q", c, client.Source())
 		}
 	}

@@ -211,7 +211,8 @@ func (b basebackupTool) backUp(f *backupFixture) {
 		// -R leaves a primary_conninfo in the backup, which the import must not use.
 		f.asPostgres("%s -d '%s' -D %s -R -c fast --no-sync %s", program, from.URI("postgres"), f.path(name), flags)
 	}
-	if take("repo/base", ""); f.incremental {
+	take("repo/base", "")
+	if f.incremental {
 		f.workBeforeBackup()
 		take("repo/incremental", "-X none -i "+f.path("repo/base/backup_manifest"))
 		f.mustShell(f.bin + "/" + f.guide("pg_combinebackup", "/backups", f.path("repo"), "/var/tmp", f.path("repo")) + " --no-sync")

@@ -7,8 +7,8 @@ import (
 	"testing"
 )
 
-// TestBaseBackupThatKeepsFailing_Slow: the server can't read one of its files, so that each base backup fails. That is told once, by attach --wait too, and the next attempt comes
-// when somebody asks for it.
+// TestBaseBackupThatKeepsFailing_Slow: the server can't read one of its files, so that each base backup fails. That is
+// told once, by attach --wait too, and the next attempt comes when somebody asks for it.
 func TestBaseBackupThatKeepsFailing_Slow(t *testing.T) {
 	t.Parallel()
 	if os.Getuid() != 0 {

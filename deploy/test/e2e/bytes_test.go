@@ -8,8 +8,8 @@ import (
 	"testing"
 )
 
-// Everything that a server can name is named in LATIN1: a role, a tablespace's directory, a file of the configuration, a restore point, and a link that the server
-// warns of. Nothing of that is UTF-8.
+// Everything that a server can name is named in LATIN1: a role, a tablespace's directory, a file of the configuration,
+// a restore point, and a link that the server warns of. Nothing of that is UTF-8.
 func TestNamesInAnyEncoding_Slow(t *testing.T) {
 	t.Parallel()
 	const cafe = "caf\xe9"

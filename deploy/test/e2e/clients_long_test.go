@@ -14,8 +14,9 @@ import (
 	"everpage/wal/pg"
 )
 
-// TestThousandClients: 1,000 clients are killed while they read, beside 1,000 idle streams and a client that never reads its answers. Another client reads at 80 % at least of
-// the rate that it has beside as many well-behaved ones. Both loads take turns, so that what else the machine does hits both.
+// TestThousandClients: 1,000 clients are killed while they read, beside 1,000 idle streams and a client that never
+// reads its answers. Another client reads at 80 % at least of the rate that it has beside as many well-behaved ones.
+// Both loads take turns, so that what else the machine does hits both.
 func TestThousandClients(t *testing.T) {
 	n, http, rel := clientsNode(t)
 	const waves, clients = 5, 200

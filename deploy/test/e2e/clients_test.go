@@ -249,7 +249,8 @@ func reads(t *testing.T, n *nodetest.Node, rel pg.RelFork, times int) time.Durat
 	defer c.Close()
 	began := time.Now()
 	for range times {
-		if _, err := c.Pages(t.Context(), pageapi.Position{}, rel, make([]pg.BlockNumber, pageapi.MaxBatch), make([]byte, pageapi.MaxBatch*pg.BlockSize)); err != nil {
+		if _, err := c.Pages(t.Context(), pageapi.Position{}, rel, make([]pg.BlockNumber, pageapi.MaxBatch),
+			make([]byte, pageapi.MaxBatch*pg.BlockSize)); err != nil {
 			t.Fatalf("another client's read: %v", err)
 		}
 	}
@@ -302,7 +303,8 @@ func TestBadClients_Slow(t *testing.T) {
 	noError(t, err)
 	branch := state.Progress.Branches[0]
 	for range 300 {
-		if _, err := node.FetchWAL(t.Context(), &pb.FetchWALRequest{Branch: branch.Branch, Timeline: 1, From: branch.Stored &^ (1<<24 - 1), Follow: true}); err != nil {
+		if _, err := node.FetchWAL(t.Context(), &pb.FetchWALRequest{Branch: branch.Branch, Timeline: 1,
+			From: branch.Stored &^ (1<<24 - 1), Follow: true}); err != nil {
 			t.Fatal(err)
 		}
 		if _, err := node.FetchLayer(t.Context(), &pb.FetchLayerRequest{Branch: branch.Branch, Shard: 1}); err != nil {

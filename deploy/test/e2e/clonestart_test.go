@@ -86,7 +86,8 @@ func TestCloneIsInterrupted_Slow(t *testing.T) {
 	}
 	go create(ctx)
 	begun()
-	if cancel(); <-done == nil {
+	cancel()
+	if <-done == nil {
 		t.Fatal("a clone was made without a node")
 	}
 	nothingLeft("Ctrl-C")

@@ -80,7 +80,8 @@ func diffContents(t *testing.T, uri, table string) map[string]int {
 	for _, values := range result.Rows {
 		row := diffRow{}
 		for i, field := range result.FieldDescriptions {
-			if row[field.Name] = nil; values[i] != nil {
+			row[field.Name] = nil
+			if values[i] != nil {
 				row[field.Name] = new(string(values[i]))
 			}
 		}

@@ -45,8 +45,8 @@ func serveHours(hour string, args []string) (err error) {
 	return node.Run(context.Background(), c, nil)
 }
 
-// TestADeletedHistoryGoes_Slow: once leaders have run for a day, nothing is left of a deleted history, on disk and in the object store. The one beside it is untouched. That the node is
-// killed on the way changes nothing.
+// TestADeletedHistoryGoes_Slow: once leaders have run for a day, nothing is left of a deleted history, on disk and in
+// the object store. The one beside it is untouched. That the node is killed on the way changes nothing.
 func TestADeletedHistoryGoes_Slow(t *testing.T) {
 	t.Parallel()
 	self, err := os.Executable()

@@ -52,7 +52,7 @@ func TestDutiesFailInTurn(t *testing.T) {
 			wait(t, 500*time.Millisecond)
 			list := examined(t, n)
 			// doctor asks the primary itself, and then says more about it than the duty does.
-			i := slices.IndexFunc(list, func(f fault) bool { return f.Duty == duty || duty == "follow" && f.Check == "primary" })
+			i := slices.IndexFunc(list, func(f fault) bool { return f.Duty == duty || (duty == "follow" && f.Check == "primary") })
 			if i >= 0 {
 				found = list[i]
 			}

@@ -240,8 +240,9 @@ func TestFailover(t *testing.T) {
 	}
 }
 
-// TestFailoverOfACluster_Slow: three nodes under synchronous replication, the primary killed, a node away during the switch, one that joins behind it. The old primary
-// comes back on its address and is passed over. Directories are restored from the tail of the old branch and from the new one.
+// TestFailoverOfACluster_Slow: three nodes under synchronous replication, the primary killed, a node away during the
+// switch, one that joins behind it. The old primary comes back on its address and is passed over. Directories are
+// restored from the tail of the old branch and from the new one.
 func TestFailoverOfACluster_Slow(t *testing.T) {
 	t.Parallel()
 	p := newPair(t, 16, map[string]string{"synchronous_standby_names": "ANY 2 (node1, node2, node3, standby)", "synchronous_commit": "local"})

@@ -64,7 +64,7 @@ func TestAttachStreamsAndServes(t *testing.T) {
 		have, lack string
 	}{{before, "before", "after"}, {after, "after", ""}} {
 		page := n.Must(t, "page", "get", rel, "0", "--lsn", c.at.String(), "--format", "raw")
-		if len(page) != pg.BlockSize || !strings.Contains(page, c.have) || c.lack != "" && strings.Contains(page, c.lack) {
+		if len(page) != pg.BlockSize || !strings.Contains(page, c.have) || (c.lack != "" && strings.Contains(page, c.lack)) {
 			t.Errorf("block 0 of %s at %s: %d bytes, with %q %t, with %q %t", rel, c.at, len(page), c.have, strings.Contains(page, c.have), c.lack, strings.Contains(page, c.lack))
 		}
 		if sum := pg.Page(page).StoredChecksum(); sum == 0 || sum != pg.Checksum(pg.Page(page), 0) {
@@ -117,7 +117,8 @@ func TestSynchronousCommit(t *testing.T) {
 	for done := false; !done; {
 		select {
 		case r := <-attached:
-			if done = true; r.Code != 0 {
+			done = true
+			if r.Code != 0 {
 				t.Fatalf("attach: %+v", r)
 			}
 		default:
@@ -130,7 +131,7 @@ func TestSynchronousCommit(t *testing.T) {
 			var name, state, sync string
 			noError(t, rows.Scan(&name, &state, &sync))
 			backing = backing || state == "backup"
-			streaming = streaming || name == "node1" && (state == "streaming" || state == "catchup")
+			streaming = streaming || (name == "node1" && (state == "streaming" || state == "catchup"))
 			if state == "backup" && (name == "node1" || sync != "async") {
 				t.Errorf("the base backup counts as standby %s, %s", name, sync)
 			}

@@ -9,8 +9,9 @@ import (
 	"everpage/pageapi"
 )
 
-// TestTwoMajorsSideBySide_Slow: a server of 17 and then one of 18, both on timeline 1 with the same LSNs and file numbers. Every page of both is right: while the second one is
-// followed, after a crash, and in a cluster that is made of the object store alone.
+// TestTwoMajorsSideBySide_Slow: a server of 17 and then one of 18, both on timeline 1 with the same LSNs and file
+// numbers. Every page of both is right: while the second one is followed, after a crash, and in a cluster that is made
+// of the object store alone.
 func TestTwoMajorsSideBySide_Slow(t *testing.T) {
 	t.Parallel()
 	store := "file://" + filepath.Join(t.TempDir(), "store")
@@ -58,8 +59,9 @@ func TestTwoMajorsSideBySide_Slow(t *testing.T) {
 	compareBranch(t, again, 1, servers[0])
 }
 
-// TestHistoryEndsForACluster_Slow: three nodes are away while the primary removes WAL that they need. One takes a new base backup, the others get it from there, and each node still has
-// the old history, with what only one of them had received of it.
+// TestHistoryEndsForACluster_Slow: three nodes are away while the primary removes WAL that they need. One takes a new
+// base backup, the others get it from there, and each node still has the old history, with what only one of them had
+// received of it.
 func TestHistoryEndsForACluster_Slow(t *testing.T) {
 	t.Parallel()
 	s := newPrimary(t, map[string]string{"autovacuum": "off", "max_slot_wal_keep_size": "32MB", "min_wal_size": "32MB", "max_wal_size": "32MB"})

@@ -15,8 +15,8 @@ import (
 	"everpage/deploy/test/pgtest"
 )
 
-// Ten times in a row the primary is replaced, under load, by what was restored from a moment ago. Each copy is followed within seconds, without a base backup, and no
-// acknowledged commit is missing on any branch.
+// Ten times in a row the primary is replaced, under load, by what was restored from a moment ago. Each copy is followed
+// within seconds, without a base backup, and no acknowledged commit is missing on any branch.
 func TestTenRestoresInPlace(t *testing.T) {
 	ctx := t.Context()
 	s := newPrimary(t)
@@ -67,7 +67,7 @@ func TestTenRestoresInPlace(t *testing.T) {
 		t.Errorf("there are %d branches, want %d", len(v.Branches), rounds+1)
 	}
 	for _, b := range v.Branches {
-		if b.Number > 1 && b.Parent != b.Number-1 || len(b.Holes) > 0 {
+		if (b.Number > 1 && b.Parent != b.Number-1) || len(b.Holes) > 0 {
 			t.Errorf("branch %+v does not go on from the one before", b)
 		}
 		if b.Number > rounds {

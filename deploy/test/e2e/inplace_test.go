@@ -17,8 +17,9 @@ func inPlace(t *testing.T, s *pgtest.Server, dir string) *pgtest.Server {
 	return openServer(t, dir, pgtest.Config{Dir: dir + ".server", Port: port, Settings: primarySettings()})
 }
 
-// The primary is replaced by what was restored from before an accident, and then, since that was too early, by a later state of the history that it had left. Each is
-// followed without a base backup, and a stock standby that is behind the switch crosses it, too.
+// The primary is replaced by what was restored from before an accident, and then, since that was too early, by a later
+// state of the history that it had left. Each is followed without a base backup, and a stock standby that is behind the
+// switch crosses it, too.
 func TestRestoredInPlace(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()

@@ -128,7 +128,7 @@ func holders(t *testing.T, nodes []*nodetest.Node, shards uint32, known map[stri
 			name := u.Chunk.String()
 			if u.Chunk.Fork != pg.FSMFork && store.Coverage(1, u.Shard).Owned && !known[name] {
 				// Versions of what was dropped stay as long as history is kept.
-				if blocks, ok, err := store.Size(1, sizeFork(u.Chunk), readable(store)); err != nil || ok && u.Chunk.Segment*inventoryBlocks < blocks {
+				if blocks, ok, err := store.Size(1, sizeFork(u.Chunk), readable(store)); err != nil || (ok && u.Chunk.Segment*inventoryBlocks < blocks) {
 					t.Errorf("node %d has pages of chunk %s, which the inventory lacks: %d blocks, error %v", i+1, name, blocks, err)
 				}
 			}

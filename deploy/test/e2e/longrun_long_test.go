@@ -112,7 +112,8 @@ func (r longRound) makeCorpus(which workload.Which) verify.Options {
 	r.Logf("workload %s %+v, settings %v, initdb %q", which, o, settings, initdb)
 	var files *workload.Files
 	var err error
-	if dir := filepath.Join(r.dir, "corpus"); which == hotBackup {
+	dir := filepath.Join(r.dir, "corpus")
+	if which == hotBackup {
 		files, err = workload.Hot(r.Context(), dir, *longRunMajor, settings, o, initdb...)
 	} else {
 		files, err = workload.Make(r.Context(), dir, *longRunMajor, settings, which, o, initdb...)

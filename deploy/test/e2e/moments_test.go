@@ -48,7 +48,8 @@ func onTerminal(t *testing.T, cmd *exec.Cmd, input, output bool, answer string) 
 	noError(t, cmd.Start())
 	noError(t, terminal.Close())
 	all, _ := io.ReadAll(master) // ends with EIO when the command has exited
-	if err := cmd.Wait(); cmd.ProcessState == nil {
+	err := cmd.Wait()
+	if cmd.ProcessState == nil {
 		t.Fatal(err)
 	}
 	return string(all), cmd.ProcessState.ExitCode()
@@ -149,7 +150,9 @@ func TestWhatPeopleType_Slow(t *testing.T) {
 		var page struct {
 			Items []struct{ Tuple struct{ State string } }
 		}
-		noError(t, n.JSON(t.Context(), &page, "page", "get", "postgres.public.states", "0", "--lsn", caughtUp(t, n, s).String()))
+		if err := n.JSON(t.Context(), &page, "page", "get", "postgres.public.states", "0", "--lsn", caughtUp(t, n, s).String()); err != nil {
+			t.Fatal(err)
+		}
 		var got []string
 		for _, item := range page.Items {
 			got = append(got, item.Tuple.State)

@@ -43,7 +43,7 @@ func TestPrimaryCommitsAtRandom(t *testing.T) {
 		r.Shuffle(len(names), func(i, j int) { names[i], names[j] = names[j], names[i] })
 		name, source := names[0], r.IntN(2)
 		switch choice := r.IntN(10); {
-		case len(nodes) < 2 || choice < 2 && len(nodes) < 4:
+		case len(nodes) < 2 || (choice < 2 && len(nodes) < 4):
 			name = fmt.Sprintf("%c%d", 'a'+r.IntN(26), step)
 			t.Log(name, "joins")
 			nodes[name] = newNode(t, append(args, "--node", name, "--join", home.Address())...)

@@ -91,7 +91,8 @@ func TestChangesFollowCatalogs_Slow(t *testing.T) {
 
 	for xid, want := range wantOf {
 		var got rowchangeSummary
-		if changes(&got, "--xid", xid); got.String() != want {
+		changes(&got, "--xid", xid)
+		if got.String() != want {
 			t.Errorf("transaction %s: got %q, want %q", xid, got, want)
 		}
 	}
@@ -124,7 +125,8 @@ func TestChangesFollowCatalogs_Slow(t *testing.T) {
 	caughtUp(t, n, s)
 	refused(t, n, 2, []string{"moved to another tablespace"}, append([]string{"changes", "m", "--from", end}, common...)...)
 	var list struct{ Transactions []rowchangeSummary }
-	if changes(&list, "m", "--from", moved); fmt.Sprint(list.Transactions) != "[m +1 ~0 -0]" {
+	changes(&list, "m", "--from", moved)
+	if fmt.Sprint(list.Transactions) != "[m +1 ~0 -0]" {
 		t.Errorf("after the move: %s", list.Transactions)
 	}
 }

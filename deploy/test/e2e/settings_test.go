@@ -9,7 +9,8 @@ import (
 	"everpage/deploy/test/pgtest"
 )
 
-// TestSettingsOfTheMoment_Slow: settings change after the base backup, by ALTER SYSTEM, in a file, with and without a restart. A copy of each moment has those of that moment.
+// TestSettingsOfTheMoment_Slow: settings change after the base backup, by ALTER SYSTEM, in a file, with and without a
+// restart. A copy of each moment has those of that moment.
 func TestSettingsOfTheMoment_Slow(t *testing.T) {
 	t.Parallel()
 	s := newPrimary(t)

@@ -81,7 +81,7 @@ func TestNewStandby_Slow(t *testing.T) {
 		if r := n.Run(t.Context(), "wal", "fetch", name, path, "--wait", "1s"); r.Code != code {
 			t.Errorf("wal fetch %s: exit code %d, want %d: %s", name, r.Code, code, r.Stderr)
 		}
-		if info, err := os.Stat(path); code == 0 && (err != nil || info.Size() != 16<<20) || code != 0 && err == nil {
+		if info, err := os.Stat(path); (code == 0 && (err != nil || info.Size() != 16<<20)) || (code != 0 && err == nil) {
 			t.Errorf("wal fetch %s: %v, %v", name, info, err)
 		}
 	}

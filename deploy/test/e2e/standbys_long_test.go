@@ -386,7 +386,7 @@ func (w *standbyWorld) succeed(next *pgtest.Server, oldEnd walPoint) {
 		w.t.Fatalf("the new primary has %s, want %s; log: %s", got, w.rows, next.LogTail())
 	}
 	for _, c := range w.standbys {
-		c.forked = c.forked || c.stopped == nil && !w.contains(oldEnd)
+		c.forked = c.forked || (c.stopped == nil && !w.contains(oldEnd))
 	}
 	w.receiver.forked = w.receiver.forked || !w.contains(oldEnd)
 }

@@ -52,13 +52,13 @@ func xactEnds(t *testing.T, dir string, from, to pg.LSN) []xactEnd {
 	var all []xactEnd
 	for {
 		rec, err := reader.Next()
-		if errors.As(err, new(*wal.EndError)) || err == nil && rec.Start >= to {
+		if errors.As(err, new(*wal.EndError)) || (err == nil && rec.Start >= to) {
 			return all
 		}
 		noError(t, err)
 		const commit, abort = 0x00, 0x20
 		op := rec.Info & 0x70
-		if rec.Rmgr != wal.RmTransaction || op != commit && op != abort {
+		if rec.Rmgr != wal.RmTransaction || (op != commit && op != abort) {
 			continue
 		}
 		all = append(all, xactEnd{start: rec.Start, end: rec.End, commit: op == commit, xid: rec.XID, raw: append([]byte(nil), rec.Raw...),

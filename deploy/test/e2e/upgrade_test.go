@@ -11,8 +11,9 @@ import (
 	"everpage/deploy/test/pgtest"
 )
 
-// TestPrimaryIsUpgraded_Slow: a primary goes on with the next minor release on its data directory, under load. From 17.11 and 18.6 on heap records name the page of
-// the visibility map that they clear, so that the node finds both forms in one stream.
+// TestPrimaryIsUpgraded_Slow: a primary goes on with the next minor release on its data directory, under load. From
+// 17.11 and 18.6 on heap records name the page of the visibility map that they clear, so that the node finds both forms
+// in one stream.
 func TestPrimaryIsUpgraded_Slow(t *testing.T) {
 	t.Parallel()
 	for major, older := range map[int]string{17: postgres.Before17VMReferences, 18: postgres.Before18VMReferences} {

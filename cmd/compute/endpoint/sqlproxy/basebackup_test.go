@@ -82,7 +82,8 @@ func serve(t *testing.T, major pg.Major) string {
 			if err != nil {
 				return nil, err
 			}
-			return &Backup{Tree: tree, Start: tree.CheckPoint, System: System{ID: 42, Major: major, SegmentSize: 1 << 20, Timeline: 9, End: tree.WALEnd}, Release: func() {}}, nil
+			return &Backup{Tree: tree, Start: tree.CheckPoint, System: System{ID: 42, Major: major, SegmentSize: 1 << 20,
+				Timeline: 9, End: tree.WALEnd}, Release: func() {}}, nil
 		},
 	}))
 	return conninfo + " password=secret replication=yes options='-c everpage.at=then'"

@@ -62,7 +62,8 @@ func follow(t *testing.T, configure ...func(*Options)) *world {
 	}
 	w.imported(start)
 	options := w.wal.Options()
-	w.propose(&command.Attach{Conninfo: w.primary.conninfo(), Primary: "p", SystemIdentifier: options.SystemID, Major: 15, WALSegmentSize: uint32(options.SegmentSize), Importer: w.cluster.ID()})
+	w.propose(&command.Attach{Conninfo: w.primary.conninfo(), Primary: "p", SystemIdentifier: options.SystemID,
+		Major: 15, WALSegmentSize: uint32(options.SegmentSize), Importer: w.cluster.ID()})
 	w.propose(&command.SetBranch{Timeline: 1, Start: start, Importer: w.cluster.ID(), Imported: true, Main: true})
 	w.primary.do(func() { w.primary.slots["everpage_c_n1"] = true })
 

@@ -2,7 +2,6 @@ package follow
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -114,7 +113,9 @@ func (f Files) Part(ctx context.Context, branch uint32, name string, from pg.LSN
 
 func (f Files) segment(ctx context.Context, branch uint32, name string, from pg.LSN, send func(end, at pg.LSN, piece []byte) error) error {
 	s := f.cluster.State()
-	branch = cmp.Or(branch, s.MainBranch())
+	if branch == 0 {
+		branch = s.MainBranch()
+	}
 	system := s.SystemOf(branch)
 	size := wal.SegmentSize(system.WALSegmentSize)
 	g, err := wal.ParseSegmentName(name, size)

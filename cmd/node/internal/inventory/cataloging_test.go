@@ -1,6 +1,7 @@
 package inventory
 
 import (
+	"fmt"
 	"maps"
 	"slices"
 	"testing"
@@ -80,9 +81,11 @@ func TestInventoryIsComplete(t *testing.T) {
 		set := func(f pg.RelFork, n uint32, anew bool) {
 			_, known := blocks[f]
 			blocks[f] = n
-			maps.DeleteFunc(m, func(c placement.Chunk, _ pg.LSN) bool {
-				return ForkOf(c) == f && f.Spc != 0 && (anew || c.Segment > 0 && c.Segment*segment >= n)
-			})
+			for c := range m {
+				if ForkOf(c) == f && f.Spc != 0 && (anew || c.Segment > 0 && c.Segment*segment >= n) {
+					delete(m, c)
+				}
+			}
 			for i := uint32(0); i == 0 || i*segment < n; i++ {
 				c := placement.Chunk{RelFork: f, Segment: i}
 				if f.Spc == 0 {
@@ -98,7 +101,11 @@ func TestInventoryIsComplete(t *testing.T) {
 		}
 		drop := func(f pg.RelFork) {
 			delete(blocks, f)
-			maps.DeleteFunc(m, func(c placement.Chunk, _ pg.LSN) bool { return ForkOf(c) == f })
+			for c := range m {
+				if ForkOf(c) == f {
+					delete(m, c)
+				}
+			}
 		}
 		page := make(pg.Page, pg.BlockSize)
 		for step := range 40 + r.IntN(100) {
@@ -181,7 +188,7 @@ func TestInventoryIsComplete(t *testing.T) {
 			delete(there, c)
 		}
 		if len(there) > 0 {
-			t.Errorf("round %d: the inventory has chunks that are not there: %v", round, there)
+			t.Errorf("round %d: the inventory has chunks that are not there: %v", round, fmt.Sprint(there))
 		}
 		w.Close()
 		if err := store.Close(); err != nil {

@@ -52,8 +52,8 @@ func (n *Replicas) repairShards(ctx context.Context, s *cluster.State, branches 
 	n.opt.Duties.Report(duty.Maintain, "repairing corrupt shards", errors.Join(errs...))
 }
 
-// recoverableUpTo tells for shards in a row up to where another place has them, for as long as they are not here: other replicas, of which the cluster then keeps at
-// least one, or the store.
+// recoverableUpTo tells for shards in a row up to where another place has them, for as long as they are not here: other
+// replicas, of which the cluster then keeps at least one, or the store.
 func (n *Replicas) recoverableUpTo(ctx context.Context, s *cluster.State, branch uint32, span chunk.ShardSpan) (upTo []pg.LSN, err error) {
 	durable, _ := n.store.Durable(branch)
 	for shard := span.First; shard <= span.Last; shard++ {

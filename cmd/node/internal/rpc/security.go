@@ -28,11 +28,12 @@ func (s *Server) audit(who pki.Identity, from net.Addr, method string, err error
 	}
 	log := s.log
 	_, refused := errors.AsType[*access.DeniedError](err)
-	if refused || err != nil && who.Role == pki.Nobody {
+	if refused || (err != nil && who.Role == pki.Nobody) {
 		log = s.strangers
 	}
 	method, source, named := strings.Cut(method, " ")
-	if log = log.With("part", "audit", "who", who.String(), "from", where, "call", method); named {
+	log = log.With("part", "audit", "who", who.String(), "from", where, "call", method)
+	if named {
 		log = log.With("source", source)
 	}
 	switch {
