@@ -48,7 +48,7 @@ func onTerminal(t *testing.T, cmd *exec.Cmd, input, output bool, answer string) 
 	noError(t, cmd.Start())
 	noError(t, terminal.Close())
 	all, _ := io.ReadAll(master) // ends with EIO when the command has exited
-	err := cmd.Wait()
+	err = cmd.Wait()
 	if cmd.ProcessState == nil {
 		t.Fatal(err)
 	}
