@@ -226,10 +226,11 @@ func mountedPrimaryOf(s *cluster.State) fsm.Lease {
 	return fsm.Lease{}
 }
 
-// undeliveredError says how the nodes get the rest of the WAL of a mounted primary that is shut down.
-func undeliveredError(s *cluster.State, old fsm.Lease, end pg.LSN) error {
+// undeliveredError says how the nodes get the rest of the WAL of a mounted primary that is shut down. The fence of the
+// refused request, if it has one yet, is lifted without the user.
+func undeliveredError(s *cluster.State, req Request, old fsm.Lease, end pg.LSN) error {
 	steps := `start its server, wait until "everpage status" shows that the nodes stream, stop it again, and repeat this command`
-	if earlier := s.TakeOvers.Pending.ID; earlier != "" {
+	if earlier := s.TakeOvers.Pending.ID; earlier != "" && earlier != req.ID {
 		steps = `run "everpage history give-back ` + earlier + `", then ` + steps
 	}
 	return fmt.Errorf("%s was shut down at %s, but the nodes have its WAL only up to %s; to deliver the rest, %s "+
@@ -253,7 +254,7 @@ func (c *Coordinator) checkTakeOver(s *cluster.State, req Request, a succession.
 	case c.opt.Objects.EndsEarly(s.Main):
 		risk = errors.New(objectstore.EndsEarlyText)
 	case risk == nil && old.Mount.Shutdown != 0 && old.Mount.Shutdown >= a.End:
-		risk = undeliveredError(s, old, a.End)
+		risk = undeliveredError(s, req, old, a.End)
 	}
 	if risk == nil || req.HasTarget {
 		return nil
