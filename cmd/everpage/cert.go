@@ -245,8 +245,7 @@ masked by an --init script, or a source, whose data it can then read unmasked.`,
 				if err := disk.Replace(out, b); err != nil {
 					return err
 				}
-				_, err = fmt.Fprintln(cmd.OutOrStdout(), out)
-				return err
+				return g.printf(cmd.OutOrStdout(), map[string]string{"file": out}, "%s\n", out)
 			})
 		},
 	}

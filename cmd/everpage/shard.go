@@ -32,7 +32,7 @@ unreachable are marked.`,
 			if err != nil {
 				return err
 			}
-			return g.print(cmd.OutOrStdout(), r, func(w io.Writer) error { return printShards(w, r) })
+			return g.print(cmd.OutOrStdout(), shardsJSON(r), func(w io.Writer) error { return printShards(w, r) })
 		},
 	}
 	var from string
@@ -58,6 +58,26 @@ shards.`,
 	move.Flags().StringVar(&from, "from", "", "remove the replica on this `node`")
 	c.AddCommand(list, newShardShow(g), move)
 	return c
+}
+
+type shardListView struct {
+	Epoch  uint64      `json:"epoch"`
+	Shards []shardItem `json:"shards"`
+}
+
+// shardItem differs from the message, whose JSON would omit the number of shard 0.
+type shardItem struct {
+	Shard    uint32             `json:"shard"`
+	Epoch    uint64             `json:"epoch"`
+	Replicas []*pb.ShardReplica `json:"replicas,omitempty"`
+}
+
+func shardsJSON(r *pb.ListShardsResponse) shardListView {
+	v := shardListView{Epoch: r.Epoch, Shards: []shardItem{}}
+	for _, s := range r.Shards {
+		v.Shards = append(v.Shards, shardItem{Shard: s.Shard, Epoch: s.Epoch, Replicas: s.Replicas})
+	}
+	return v
 }
 
 func printShards(w io.Writer, r *pb.ListShardsResponse) error {

@@ -141,6 +141,24 @@ func TestBranchOutlastsARestartOfItsEndpoint_Slow(t *testing.T) {
 	}
 }
 
+func TestBranchOutlastsTheDrainOfItsNode_Slow(t *testing.T) {
+	t.Parallel()
+	nodes := newCluster(t, 3)
+	n := nodes[0]
+	shopPrimary(t, n)
+	dev := withLogin(newEndpoint(t, n).branch(n, "create", "dev"), "branch_dev", "postgres")
+	mustQuery(t, dev, "create unlogged table own as select generate_series(1, 1000)")
+	mustQuery(t, dev, "alter system set work_mem = '7MB'")
+	session := connectTo(t, dev)
+
+	n.Must(t, "node", "drain", "node3")
+	eventually(t, "the branch's server has stopped", func() (bool, string) { return session.Ping(t.Context()) != nil, "" })
+	eventually(t, "node3 is removed", succeeds(t, n, "node", "remove", "node3"))
+	nodes[2].Kill9()
+	mustQuery(t, dev, "create table later ()")
+	want(t, dev, "select count(*) || ' ' || current_setting('work_mem') from own", "1000 7MB")
+}
+
 func TestNewBranchHasTheLatestSettings_Slow(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)

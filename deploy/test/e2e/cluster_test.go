@@ -25,6 +25,18 @@ func joinNode(t *testing.T, name string, to *nodetest.Node, args ...string) *nod
 	return newNode(t, append([]string{"--node", name, "--join", to.Address(), "--dead-after", "5s"}, args...)...)
 }
 
+func TestShardsAndCertificatesInJSON(t *testing.T) {
+	t.Parallel()
+	n := newNode(t)
+	wantText(t, n.Must(t, "shard", "list", "-o", "json"), `"shard": 0,`)
+	file := filepath.Join(t.TempDir(), "monitor.pem")
+	var issued struct{ File string }
+	noError(t, n.JSON(t.Context(), &issued, "cert", "issue", "monitor", "--role", "status", "--out", file))
+	if issued.File != file {
+		t.Errorf("the certificate is reported in %q, want %q", issued.File, file)
+	}
+}
+
 // nodeList is what a node says of all.
 func nodeList(t *testing.T, n *nodetest.Node) []nodetest.Member {
 	t.Helper()

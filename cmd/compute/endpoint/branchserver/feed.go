@@ -98,6 +98,9 @@ func (t *stream) run(ctx context.Context) error {
 			} else if ack.Fenced {
 				return errReplaced
 			}
+			if ack.Retiring {
+				t.stop(errRetiring)
+			}
 			silent.Reset(responseWait)
 			t.confirm(t.quorum.acknowledge(t.acceptor, pg.LSN(ack.Synced), pg.LSN(ack.Durable)), false)
 			if first {

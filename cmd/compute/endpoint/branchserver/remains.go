@@ -14,7 +14,7 @@ import (
 	"everpage/cmd/internal/session"
 )
 
-// This file passes what is not in a branch's WAL from an endpoint that shuts down to its next start: see clone.Remains.
+// This file passes what is not in a branch's WAL from a server that shuts down to the endpoint's next one: see clone.Remains.
 
 // keepRemainsFor bounds their age, because an endpoint does not learn that a sleeping branch was removed.
 const keepRemainsFor = 90 * 24 * time.Hour

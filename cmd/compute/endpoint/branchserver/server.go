@@ -27,6 +27,7 @@ import (
 var (
 	errSleep    = errors.New("the branch is going to sleep")
 	errClosing  = fmt.Errorf("%w, because its SQL endpoint is shutting down", errSleep)
+	errRetiring = fmt.Errorf("%w, because one of its nodes is leaving; connect again", errSleep)
 	errEvicted  = fmt.Errorf("%w to make room for another, because its sessions are idle", errSleep)
 	errReplaced = errors.New("the branch was reset, restored, removed or revoked, has expired, or has moved to another server or other nodes")
 	errExited   = errors.New("the branch's server has exited")
@@ -130,9 +131,12 @@ func (s *server) run(forget func()) {
 	switch {
 	case !errors.Is(why, errSleep) || !isClosed(s.ready):
 		endEpoch()
-	case why == errClosing && s.mayHaveUnloggedState(context.Background()):
+	case (why == errClosing || why == errRetiring) && s.mayHaveUnloggedState(context.Background()):
 		s.briefly(freeSpaceWarning, s.saveFreeSpace)
 		s.loss = s.leaveRemains()
+		if s.loss != nil {
+			s.log.Warn("could not keep the branch's unlogged rows and its settings of ALTER SYSTEM", "error", s.loss)
+		}
 		endEpoch()
 	default:
 		s.briefly(flushWarning, s.flush)

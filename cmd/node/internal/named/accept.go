@@ -30,6 +30,8 @@ type Piece struct {
 type Ack struct {
 	Synced  pg.LSN // end of the synced bytes, where the next Piece must start
 	Durable pg.LSN // end of the last complete record, or 0
+	// Retiring asks the endpoint to end the epoch, because an acceptor is leaving.
+	Retiring bool
 }
 
 // Accept receives an epoch's WAL from the SQL endpoint until either side fails. It returns ErrOver once the epoch is no
@@ -99,6 +101,7 @@ func (k *Keeper) Accept(ctx context.Context, name string, epoch uint64, receive 
 			return ErrOver
 		}
 		if ack.Synced != 0 {
+			ack.Retiring = isRetiring(s, e)
 			if err := send(ack); err != nil {
 				return err
 			}

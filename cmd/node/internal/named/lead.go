@@ -26,6 +26,9 @@ const (
 	// abandonAfter is how long the SQL endpoint may be disconnected from all acceptors before the leader ends its
 	// epoch.
 	abandonAfter = 30 * time.Second
+	// retireAfter is how long the SQL endpoint has to end an epoch whose acceptor is leaving. Unlike the leader, it can do
+	// so with a clean shutdown, which keeps the unlogged rows.
+	retireAfter = 30 * time.Second
 	// absentAfter is how long WAL is retained for an unreachable node. After that, it must copy page versions when it
 	// returns.
 	absentAfter = time.Minute
@@ -40,12 +43,17 @@ const (
 // leader holds the state of Keeper.lead.
 type leader struct {
 	*Keeper
-	since  time.Time            // when this node became the leader
-	asked  time.Time            // when the last round started
-	heard  map[uint64]time.Time // by open epoch, when its SQL endpoint was last connected
+	since  time.Time              // when this node became the leader
+	asked  time.Time              // when the last round started
+	epochs map[uint64]epochTimers // of the open ones
 	stalls stalls
 	tasks  tasks
 	failed error // the last failed proposal of the current round
+}
+
+type epochTimers struct {
+	connected time.Time // when its SQL endpoint was last connected
+	settled   time.Time // when none of its acceptors was last leaving
 }
 
 // lead runs the leader's duties whenever this node is the leader, until ctx ends.
@@ -55,7 +63,7 @@ func (k *Keeper) lead(ctx context.Context) {
 	k.watch(ctx, func(ctx context.Context, s *cluster.State) (again bool) {
 		switch {
 		case !k.cluster.IsLeader():
-			l.since, l.heard, l.stalls, l.failed = time.Time{}, nil, nil, nil
+			l.since, l.epochs, l.stalls, l.failed = time.Time{}, nil, nil, nil
 		case l.since.IsZero():
 			l.since = time.Now()
 			fallthrough
@@ -82,20 +90,23 @@ func (l *leader) duties(ctx context.Context, s *cluster.State) {
 		}
 	}
 	if len(active) == 0 {
-		l.heard = nil
+		l.epochs = nil
 		return
 	}
-	reports, heard := l.askHosts(ctx, 0, active), map[uint64]time.Time{}
+	reports := l.askHosts(ctx, 0, active)
+	epochs := map[uint64]epochTimers{}
 	for _, number := range active {
 		b := s.Named.Number(number)
 		if e := b.Open(); e != nil {
-			heard[e.ID] = l.heard[e.ID]
-			if heard[e.ID].IsZero() || slices.ContainsFunc(e.Acceptors, func(node string) bool { return reports[node][number].Connected }) {
-				heard[e.ID] = now
+			timers, known := l.epochs[e.ID]
+			if !known || slices.ContainsFunc(e.Acceptors, func(node string) bool { return reports[node][number].Connected }) {
+				timers.connected = now
 			}
-			leaves := func(node string) bool { return s.Node(node) == nil || s.Node(node).State != command.Active }
-			abandoned := b.Expired(now.UnixMicro()) || now.Sub(heard[e.ID]) >= abandonAfter
-			if abandoned || !branchquorum.Writable(e, s.WantReplicas()) || slices.ContainsFunc(e.Acceptors, leaves) {
+			if !known || !isRetiring(s, e) {
+				timers.settled = now
+			}
+			epochs[e.ID] = timers
+			if b.Expired(now.UnixMicro()) || timers.elapsed(now) || !canContinue(s, e) {
 				l.tasks.start(ctx, number, func(ctx context.Context) {
 					l.record(number, ending, fault{err: l.End(ctx, number, e.ID), epoch: e.ID})
 				})
@@ -105,7 +116,25 @@ func (l *leader) duties(ctx context.Context, s *cluster.State) {
 			l.propose(ctx, b, c)
 		}
 	}
-	l.heard = heard
+	l.epochs = epochs
+}
+
+func (t epochTimers) elapsed(now time.Time) bool {
+	return now.Sub(t.connected) >= abandonAfter || now.Sub(t.settled) >= retireAfter
+}
+
+// canContinue reports whether an epoch is writable, and none of its acceptors was removed.
+func canContinue(s *cluster.State, e *command.Epoch) bool {
+	isRemoved := func(node string) bool { return s.Node(node) == nil }
+	return branchquorum.Writable(e, s.WantReplicas()) && !slices.ContainsFunc(e.Acceptors, isRemoved)
+}
+
+// isRetiring reports whether an acceptor of an epoch is leaving the source.
+func isRetiring(s *cluster.State, e *command.Epoch) bool {
+	return slices.ContainsFunc(e.Acceptors, func(id string) bool {
+		node := s.Node(id)
+		return node != nil && node.State != command.Active
+	})
 }
 
 // outlived reports whether a branch expired at least a grace period ago.

@@ -29,7 +29,7 @@ func (s *branchService) AppendWAL(stream pb.BranchService_AppendWALServer) error
 		return named.Piece{At: pg.LSN(m.GetAt()), WAL: m.GetWal(), Committed: pg.LSN(m.GetCommitted())}, err
 	}
 	err = s.n.opt.Named.Accept(stream.Context(), s.n.source.Name, first.Epoch, receive, func(a named.Ack) error {
-		return stream.Send(&pb.AppendWALResponse{Synced: uint64(a.Synced), Durable: uint64(a.Durable)})
+		return stream.Send(&pb.AppendWALResponse{Synced: uint64(a.Synced), Durable: uint64(a.Durable), Retiring: a.Retiring})
 	})
 	if errors.Is(err, named.ErrOver) {
 		return stream.Send(&pb.AppendWALResponse{Fenced: true})

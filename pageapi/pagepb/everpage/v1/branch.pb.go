@@ -1542,9 +1542,10 @@ func (x *AppendWALRequest) GetCommitted() uint64 {
 
 type AppendWALResponse struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Synced        uint64                 `protobuf:"varint,1,opt,name=synced,proto3" json:"synced,omitempty"`   // end of the bytes on disk, where the next ones must start
-	Durable       uint64                 `protobuf:"varint,2,opt,name=durable,proto3" json:"durable,omitempty"` // end of the last complete record among them; 0: there is none
-	Fenced        bool                   `protobuf:"varint,3,opt,name=fenced,proto3" json:"fenced,omitempty"`   // the epoch is over
+	Synced        uint64                 `protobuf:"varint,1,opt,name=synced,proto3" json:"synced,omitempty"`     // end of the bytes on disk, where the next ones must start
+	Durable       uint64                 `protobuf:"varint,2,opt,name=durable,proto3" json:"durable,omitempty"`   // end of the last complete record among them; 0: there is none
+	Fenced        bool                   `protobuf:"varint,3,opt,name=fenced,proto3" json:"fenced,omitempty"`     // the epoch is over
+	Retiring      bool                   `protobuf:"varint,4,opt,name=retiring,proto3" json:"retiring,omitempty"` // an acceptor is leaving, so the endpoint should shut the server down and end the epoch
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1596,6 +1597,13 @@ func (x *AppendWALResponse) GetDurable() uint64 {
 func (x *AppendWALResponse) GetFenced() bool {
 	if x != nil {
 		return x.Fenced
+	}
+	return false
+}
+
+func (x *AppendWALResponse) GetRetiring() bool {
+	if x != nil {
+		return x.Retiring
 	}
 	return false
 }
@@ -2137,11 +2145,12 @@ const file_everpage_v1_branch_proto_rawDesc = "" +
 	"\x04node\x18\x02 \x01(\tR\x04node\x12\x0e\n" +
 	"\x02at\x18\x03 \x01(\x04R\x02at\x12\x10\n" +
 	"\x03wal\x18\x04 \x01(\fR\x03wal\x12\x1c\n" +
-	"\tcommitted\x18\x05 \x01(\x04R\tcommitted\"]\n" +
+	"\tcommitted\x18\x05 \x01(\x04R\tcommitted\"y\n" +
 	"\x11AppendWALResponse\x12\x16\n" +
 	"\x06synced\x18\x01 \x01(\x04R\x06synced\x12\x18\n" +
 	"\adurable\x18\x02 \x01(\x04R\adurable\x12\x16\n" +
-	"\x06fenced\x18\x03 \x01(\bR\x06fenced\"f\n" +
+	"\x06fenced\x18\x03 \x01(\bR\x06fenced\x12\x1a\n" +
+	"\bretiring\x18\x04 \x01(\bR\bretiring\"f\n" +
 	"\x15ReportBranchesRequest\x12\x1a\n" +
 	"\bbranches\x18\x01 \x03(\rR\bbranches\x12\x14\n" +
 	"\x05index\x18\x02 \x01(\x04R\x05index\x12\x1b\n" +
