@@ -87,7 +87,7 @@ func TestFullDiskOfTheSpool_Slow(t *testing.T) {
 	}
 	waitState(t, n, "waiting", "no space left on device")
 	n.Must(t, "page", "get", rel, "0", "--lsn", at.String())
-	n.Must(t, "page", "get", rel, "0")
+	refused(t, n, 5, []string{"did not catch up", "--lsn"}, "page", "get", rel, "0", "--timeout", "3s")
 	s.MustSQL(t, "postgres", "update t set v = md5(v)")
 	stopsSoon(t, s)
 	n.Must(t, "page", "get", rel, "0", "--lsn", at.String())
