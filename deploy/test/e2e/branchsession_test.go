@@ -3,6 +3,8 @@ package e2e
 import (
 	"fmt"
 	"net/url"
+	"os"
+	"os/signal"
 	"strings"
 	"syscall"
 	"testing"
@@ -108,6 +110,9 @@ func TestUnloggedRowsKeepABranchAwake_Slow(t *testing.T) {
 
 func TestBranchOutlastsARestartOfItsEndpoint_Slow(t *testing.T) {
 	t.Parallel()
+	hangups := make(chan os.Signal, 1)
+	signal.Notify(hangups, syscall.SIGHUP) // under nohup, the endpoint would otherwise inherit that it is ignored
+	defer signal.Stop(hangups)
 	n := newNode(t)
 	shopPrimary(t, n).MustSQL(t, "postgres", "create unlogged table inherited (id serial primary key, p point)", "create index on inherited using gist (p)")
 	for name, flags := range map[string][]string{"plain": nil, "small": {"--branch-disk", "256MB"}} {
@@ -119,11 +124,11 @@ func TestBranchOutlastsARestartOfItsEndpoint_Slow(t *testing.T) {
 		mustQuery(t, dev, "create unlogged table own as select generate_series(1, 1000)")
 		mustQuery(t, dev, "alter system set work_mem = '7MB'")
 		mustQuery(t, dev, "alter database postgres set enable_seqscan = off")
-		for i, signal := range []syscall.Signal{syscall.SIGTERM, syscall.SIGHUP} {
+		for i, stop := range []syscall.Signal{syscall.SIGTERM, syscall.SIGHUP} {
 			round := i + 1
 			mustQuery(t, dev, fill)
 			noError(t, connectTo(t, dev).Exec(t.Context(), "begin; insert into own values (0)").Close())
-			d.stop(signal)
+			d.stop(stop)
 			d.start()
 			if notices := loginNotices(t, dev); notices != "" {
 				t.Errorf("the first session was told %q", notices)
