@@ -284,8 +284,12 @@ func (k *Keeper) CheckRedundant(ctx context.Context, node string) error {
 	maps.DeleteFunc(reports, func(id string, _ map[uint32]peer.BranchReport) bool { return id == node || s.Node(id) == nil })
 	for _, number := range written {
 		b, stored := s.Named.Number(number), pg.LSN(0)
-		if e := b.Open(); e != nil && !branchquorum.Removable(e, votesOn(reports, number, e), node) {
+		e := b.Open()
+		if e != nil && !branchquorum.Removable(e, votesOn(reports, number, e), node) {
 			return fmt.Errorf("it receives the WAL of branch %q, which is awake", b.Name)
+		}
+		if e != nil && slices.Contains(e.Acceptors, node) && isLeaving(s, node) { // its removal would cut the shutdown short
+			return fmt.Errorf("it receives the WAL of branch %q, whose server is shutting down", b.Name)
 		}
 		for _, r := range reports {
 			stored = max(stored, r[number].Stored)

@@ -131,10 +131,12 @@ func canContinue(s *cluster.State, e *command.Epoch) bool {
 
 // isRetiring reports whether an acceptor of an epoch is leaving the source.
 func isRetiring(s *cluster.State, e *command.Epoch) bool {
-	return slices.ContainsFunc(e.Acceptors, func(id string) bool {
-		node := s.Node(id)
-		return node != nil && node.State != command.Active
-	})
+	return slices.ContainsFunc(e.Acceptors, func(id string) bool { return isLeaving(s, id) })
+}
+
+func isLeaving(s *cluster.State, id string) bool {
+	node := s.Node(id)
+	return node != nil && node.State != command.Active
 }
 
 // outlived reports whether a branch expired at least a grace period ago.
