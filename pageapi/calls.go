@@ -106,6 +106,9 @@ func (c *Client) relations(ctx context.Context, at *Position, fn func(pg.RelFork
 		begin: func() { seen = 0 },
 		each: func(m *pb.ListRelationsResponse) error {
 			at.LSN = pg.LSN(m.Lsn)
+			if len(m.Relations) > 0 {
+				return Errorf(Invalid, "the node has not packed its list of relations, so its release is too old")
+			}
 			if len(m.Packed)%packedRelation != 0 {
 				return Errorf(Corrupt, "the list of relations ends in the middle of an entry")
 			}

@@ -98,15 +98,15 @@ func (n *Node) Digest(ctx context.Context, at pg.LSN) (sum uint64, pages int, er
 		return 0, 0, err
 	}
 	defer c.Close()
-	read := c.Pages
+	list, read := c.Relations, c.Pages
 	if n.LacksFrames {
-		read = n.pagesOverGRPC
+		list, read = n.relationsOverGRPC, n.pagesOverGRPC
 	}
 	var total, count atomic.Uint64
 	group, readCtx := errgroup.WithContext(ctx)
 	group.SetLimit(digestReaders)
 	pos := pageapi.Position{LSN: at}
-	_, err = c.Relations(ctx, pos, func(f pg.RelFork, blocks pg.BlockNumber) error {
+	_, err = list(ctx, pos, func(f pg.RelFork, blocks pg.BlockNumber) error {
 		group.Go(func() error {
 			relation, err := digest(readCtx, read, pos, f, blocks)
 			total.Add(relation) // so their order does not matter
