@@ -265,6 +265,17 @@ func TestCreationOnNewNodes_Slow(t *testing.T) {
 	healthy(t, m.node(), "in a new database")
 }
 
+func TestCreationWithTheUsersAccessRules_Slow(t *testing.T) {
+	t.Parallel()
+	m := newManaged(t, 1)
+	rules := filepath.Join(sharedDirectory(t), "pg_hba.conf")
+	noError(t, os.WriteFile(rules, []byte("host postgres postgres 127.0.0.1/32 trust\n"), 0o644))
+	c := m.newAgent()
+	c.Options = append(c.Options, "-c", "hba_file="+rules)
+	m.createOn(c)
+	want(t, m.url(), "show hba_file", rules)
+}
+
 func TestCreationKeepsAChosenRetention_Slow(t *testing.T) {
 	t.Parallel()
 	m := newManaged(t, 1)

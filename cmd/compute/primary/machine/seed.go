@@ -249,7 +249,8 @@ func (s *seed) Start(ctx context.Context) (err error) {
 	}
 	// These are the defaults. The successor would inherit higher limits.
 	forBaseBackup := []string{"-k", s.sockets, "-c", "wal_level=replica", "-c", "max_wal_senders=10", "-c", "max_replication_slots=10"}
-	cmd := s.m.command(s.bin, "postgres", append(s.m.arguments(s.dir()), forBaseBackup...)...)
+	ownRules := []string{"-c", "hba_file=" + filepath.Join(s.dir(), "pg_hba.conf")} // the user's may admit clients, and not the nodes
+	cmd := s.m.command(s.bin, "postgres", slices.Concat(s.m.arguments(s.dir()), forBaseBackup, ownRules)...)
 	cmd.Stdout, cmd.Stderr = &s.log, &s.log
 	server, err := postmaster.Start(cmd)
 	if err != nil {
