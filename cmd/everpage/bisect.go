@@ -161,13 +161,16 @@ func bisectAll(ctx context.Context, g *globals, client *pageapi.Client, query *b
 
 // ends finds the moments between which the change is. Both must be on one lineage.
 func ends(ctx context.Context, targets *target.Resolver, from, to string) (first, last pageapi.Position, err error) {
-	if first, err = targets.Readable(ctx, target.Text(from)); err != nil {
+	start := target.Text(from)
+	start.Flag = "--from"
+	if first, err = targets.Readable(ctx, start); err != nil {
 		return first, last, fmt.Errorf("--from %q: %w", from, err)
 	}
 	var at target.Spec
 	if to != "" {
 		at = target.Text(to)
 	}
+	at.Flag = "--to"
 	if last, err = targets.Readable(ctx, at); err != nil {
 		return first, last, fmt.Errorf("--to %q: %w", to, err)
 	}

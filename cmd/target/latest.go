@@ -59,12 +59,8 @@ func (r *Resolver) checkLag(s Spec, p Point) error {
 	if r.AllowLag || !p.AtEnd || r.latest == nil || !r.latest.Lagging || p.Branch != r.latest.Branch {
 		return nil
 	}
-	flag := "--lsn"
-	if s.boundsSpan {
-		flag = "--to"
-	}
 	return pageapi.Errorf(pageapi.Unavailable, "%s; try again with a longer --timeout, or do without those commits by the target %s %s",
-		r.Staleness(), flag, p.LSN)
+		r.Staleness(), cmp.Or(s.Flag, "--lsn"), p.LSN)
 }
 
 // ErrUnknownTime marks the refusal of a time up to which the history is not known to be complete.

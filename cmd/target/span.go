@@ -31,6 +31,7 @@ func (r *Resolver) spanEnd(ctx context.Context, s SpanSpec) (span rowout.Span, e
 		spec = Text(s.To)
 	}
 	spec.Branch = s.Branch
+	spec.Flag = "--to"
 	spec.boundsSpan = true
 	last, err := r.resolveWithNote(ctx, spec)
 	if err != nil {
@@ -87,6 +88,7 @@ func (r *Resolver) resolveSpan(ctx context.Context, s SpanSpec) (rowout.Span, er
 func (r *Resolver) resolveFrom(ctx context.Context, s SpanSpec, span *rowout.Span) error {
 	c, first := r.Client, Text(s.From)
 	first.Branch = strconv.FormatUint(uint64(span.Branch), 10)
+	first.Flag = "--from"
 	first.boundsSpan = true
 	from, err := r.resolveWithNote(ctx, first)
 	if err == nil {

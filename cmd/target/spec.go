@@ -17,6 +17,8 @@ type Spec struct {
 	Branch   string
 	Before   bool
 	Anywhere bool // if Branch is empty, the target may be on any lineage
+	// Flag is the one with which the user could give an LSN instead. Empty means --lsn.
+	Flag string
 
 	// A span reports what the history has between its bounds, and so needs no state as of either.
 	boundsSpan bool

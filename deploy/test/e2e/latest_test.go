@@ -115,6 +115,8 @@ func TestLatestHasEveryCommit_Slow(t *testing.T) {
 		for _, command := range [][]string{{"restore", dir}, {"branch", "create", "late"}, {"clone", "create", "late", "--clones", newCloneHome(t, n).Dir}} {
 			refused(t, n, 5, append(behind, "--lsn"), append(command, "--timeout", "3s")...)
 		}
+		refused(t, n, 5, []string{"by the target --to "},
+			"bisect", "--query", "select 1", "--from", "xid-"+first, "--clones", t.TempDir(), "--timeout", "3s")
 		refused(t, n, 5, []string{"lacks the latest commits"}, "backup", "now", "--timeout", "3s")
 		resume()
 		mustBeCurrent(t, n, xid, "lsn", "--xid", xid)
